@@ -14,7 +14,7 @@ use kv_proto::internals::messages;
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::error_page::{self, Advice};
-use crate::grpc_status::{UNKNOWN_OUTCOME, add_error_code, add_status};
+use crate::grpc_status::{UNKNOWN_OUTCOME_MESSAGE, add_error_code, add_status};
 use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
 
 /// Why no backend answered a request.
@@ -22,7 +22,8 @@ use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
 pub(crate) enum ProxyError {
     /// No backend accepted the request: certainly not executed.
     NotExecuted,
-    /// No node has served a call that etcd's Go client may safely send again.
+    /// No node has served a call that is safe to repeat. It is reported with the message after
+    /// which etcd's Go client retries: "there is no connection available".
     NoConnection,
     /// The connection broke after the request was sent: the outcome is unknown.
     Broken,
@@ -42,7 +43,7 @@ pub(crate) enum ProxyError {
     AmbiguousPath,
     /// The request has already passed through this balancer.
     Loop,
-    /// The request asks for a tunnel.
+    /// The request asks for a tunnel with the method CONNECT.
     Connect,
     /// The request body is malformed or ends early: the outcome is unknown.
     BadBody,
@@ -89,7 +90,7 @@ struct ErrorMapping {
 }
 
 impl ProxyError {
-    /// The stable identifier. Errors that nodes have too use the same one.
+    /// The stable identifier. If nodes have an equivalent error, both use the same identifier.
     fn code(self, kind: Kind) -> &'static str {
         match self {
             ProxyError::NotExecuted if kind == Kind::Node => "no_backend",
@@ -145,7 +146,7 @@ impl ProxyError {
                 Http::BAD_GATEWAY,
                 Code::Unavailable,
                 "unknown",
-                UNKNOWN_OUTCOME,
+                UNKNOWN_OUTCOME_MESSAGE,
             ),
             (ProxyError::Broken, Kind::Web) => row(
                 Http::BAD_GATEWAY,
@@ -157,7 +158,7 @@ impl ProxyError {
                 Http::GATEWAY_TIMEOUT,
                 Code::Unavailable,
                 "unknown",
-                UNKNOWN_OUTCOME,
+                UNKNOWN_OUTCOME_MESSAGE,
             ),
             (ProxyError::Timeout, Kind::Web) => row(
                 Http::GATEWAY_TIMEOUT,
@@ -264,11 +265,8 @@ pub(crate) fn error_response(
         ErrorFormat::Html => error_page_response(error, kind, &default_advice(&mapping)),
     };
 
-    add_error_code(
-        response.headers_mut(),
-        error.code(kind),
-        mapping.outcome == "unknown",
-    );
+    let may_be_executed = mapping.outcome == "unknown";
+    add_error_code(response.headers_mut(), error.code(kind), may_be_executed);
     response
 }
 
@@ -281,7 +279,7 @@ pub(crate) fn error_page_response(
 ) -> Response<ProxyBody> {
     let mapping = error.mapping(kind);
     let reason = match advice {
-        // An earlier attempt of the visitor may have been executed, even if this one was not.
+        // An earlier submission of the form may have been executed, even if this one was not.
         Advice::Resend(_) => "no web app has confirmed the request",
         _ => mapping.message,
     };
@@ -305,8 +303,9 @@ fn http_error(status: StatusCode, content_type: &'static str, body: String) -> R
     response
 }
 
-/// Like [`error_response`], for a browser's `EventSource` that watches keys. It gives up for good
-/// at any status other than 200, so it gets the error as a comment, as from a node.
+/// Like [`error_response`], for a browser's `EventSource` that watches keys. It stops
+/// reconnecting after any status other than 200, so a server error is sent as a comment in the
+/// event stream. Nodes do the same.
 #[must_use]
 pub(crate) fn event_source_error_response(error: ProxyError) -> Response<ProxyBody> {
     let mapping = error.mapping(Kind::Node);
@@ -349,6 +348,7 @@ pub(crate) fn local_response(
     response
 }
 
+/// What the error page tells the user to do next.
 fn default_advice(mapping: &ErrorMapping) -> Advice {
     if mapping.outcome == "unknown" {
         Advice::CheckOutcome

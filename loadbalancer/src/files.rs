@@ -20,7 +20,7 @@ use crate::route_path::{InvalidPath, Path};
 /// A folder whose files are served below a path.
 #[derive(Debug, Clone)]
 pub struct Files {
-    /// The path.
+    /// The prefix of the request paths, such as `/assets`.
     pub path: Path,
     dir: PathBuf,
 }
@@ -81,8 +81,8 @@ impl Files {
             return Err(ProxyError::NoFile);
         }
         if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
-            // A folder without a slash at the end. `ServeDir` does not know the path that it is
-            // below.
+            // `ServeDir` redirects to add a slash to a subfolder, but its location lacks the
+            // prefix.
             return Ok(redirect_with_trailing_slash(&parts.uri));
         }
 
@@ -93,7 +93,7 @@ impl Files {
             "x-content-type-options",
             HeaderValue::from_static("nosniff"),
         );
-        // Browsers ask each time, and get status 304 unless the file has changed.
+        // Browsers revalidate each time, and get status 304 unless the file has changed.
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         Ok(response)
     }
@@ -150,7 +150,7 @@ impl Files {
         is_allowed && metadata.is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
     }
 
-    /// The address of a file within the folder.
+    /// The request's path without the prefix.
     fn relative_uri(&self, uri: &Uri) -> Option<Uri> {
         let rest = self.path.strip_route_prefix(uri.path())?;
         let path: PathAndQuery = rest.parse().ok()?;
@@ -162,7 +162,6 @@ fn is_public_name(name: &OsStr) -> bool {
     name == ".well-known" || !name.as_encoded_bytes().starts_with(b".")
 }
 
-/// Leads from a folder to its page: the same address with a slash at the end.
 fn redirect_with_trailing_slash(uri: &Uri) -> Response<ProxyBody> {
     let mut response = local_response(StatusCode::PERMANENT_REDIRECT, "text/plain", String::new());
 

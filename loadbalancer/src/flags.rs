@@ -68,17 +68,20 @@ impl AllFlags {
             client_restrictions,
         } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
-        let [nodes_tls, web_tls] = args.tls.load_for_listeners(client_restrictions)?;
+        let [node_listener_tls, web_listener_tls] =
+            args.tls.load_for_listeners(client_restrictions)?;
 
         let credentials = args.login.credentials()?;
         let has_user = credentials.is_some();
-        // The balancer needs its own client of the store to log in, and to read announcements.
+        // The balancer needs its own client of the store to log in, and to read the keys with which
+        // services announce their instances and routes.
         let reads_store = has_user || args.web_service.is_some() || args.web_routes;
         let store = if reads_store && !args.seed.is_empty() {
             Some(new_store_client(&args, credentials)?)
         } else {
             None
         };
+        let login_client = store.clone().filter(|_| has_user);
         let access_log = open_access_log(&args)?;
 
         let nodes = PoolConfig {
@@ -87,7 +90,7 @@ impl AllFlags {
             seeds: args.seed,
             service: None,
             has_routes: false,
-            tls: nodes_tls,
+            tls: node_listener_tls,
             files: Vec::new(),
         };
         let web = PoolConfig {
@@ -96,7 +99,7 @@ impl AllFlags {
             seeds: args.web_seed,
             service: args.web_service,
             has_routes: args.web_routes,
-            tls: web_tls,
+            tls: web_listener_tls,
             files: args.web_files,
         };
 
@@ -120,6 +123,8 @@ impl AllFlags {
                 // Consecutive health checks after which a backend counts as up (`rise`) or down.
                 rise: args.rise,
                 fall: args.fall,
+                // Consecutive failed requests that eject a backend, and how long its first ejection
+                // lasts.
                 eject_after: args.eject_after,
                 eject_base: args.eject_time,
                 ..Thresholds::default()
@@ -133,12 +138,13 @@ impl AllFlags {
             },
             listener: ListenerLimits {
                 connections_max: args.max_connections as usize,
+                // The time that a new connection has to send its first request.
                 first_timeout: args.header_timeout,
             },
             route_in_flight_max: args.max_in_flight_per_route as usize,
             access_log: access_log.map(Arc::new),
             backend_tls,
-            login: Arc::new(Login::new(store.clone().filter(|_| has_user))),
+            login: Arc::new(Login::new(login_client)),
             store,
             trusted_proxies: options.trusted_proxies,
             has_cache: !options.no_cache,
@@ -218,17 +224,17 @@ mod tests {
         assert_eq!(seeds, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
         assert_eq!(args.check_interval, Duration::from_millis(500));
 
-        let config = flags.into_settings().unwrap();
-        assert_eq!(config.nodes.unwrap().listen.port(), 2379);
+        let settings = flags.into_settings().unwrap();
+        assert_eq!(settings.nodes.unwrap().listen.port(), 2379);
     }
 
     #[test]
     fn a_listener_without_seeds_is_not_configured() {
-        let config = parse(&["--web-seed", "webapp"])
+        let settings = parse(&["--web-seed", "webapp"])
             .unwrap()
             .into_settings()
             .unwrap();
-        assert!(config.nodes.is_none() && config.web.is_some());
+        assert!(settings.nodes.is_none() && settings.web.is_some());
     }
 
     #[test]

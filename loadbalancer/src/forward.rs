@@ -5,7 +5,7 @@
 //! A request is retried if it certainly was not executed. One that only reads, or that allows it
 //! ([`crate::resend`]), is also retried once after its backend has died or frozen, but never after
 //! a timeout. Retries need the whole request body in memory. If no node can serve a call of etcd's
-//! API, it waits for one ([`hold`]).
+//! API, the call is *held*: it waits for a node ([`hold`]).
 //!
 //! A backend is frozen if it keeps its connections open but misses its health checks. A
 //! `BackendLease` is a slot for one request at a backend. `ProxyError::Full` means that there is no
@@ -33,7 +33,7 @@ mod hold;
 mod outcome;
 mod streams;
 
-pub(crate) use attempt::Attempt;
+pub(crate) use attempt::ClientRequest;
 
 /// Maximum number of backends tried in a row for a request.
 const ATTEMPTS_MAX: usize = 5;
@@ -66,14 +66,14 @@ pub(crate) fn reject_unsupported(
 /// Tries one backend after the other. `last_attempt` is set even if the result is an error.
 pub(crate) async fn deliver(
     pool: &Pool,
-    attempt: Attempt<'_>,
+    request: ClientRequest<'_>,
     last_attempt: &mut Option<LastAttempt>,
 ) -> Result<Response<ProxyBody>, ProxyError> {
     let mut delivery = Delivery {
         pool,
-        picker: pool.picker_for_request(&attempt.parts, attempt.is_read_only),
-        share: pool.admit(attempt.visitor.ip)?,
-        attempt,
+        picker: pool.picker_for_request(&request.parts, request.is_read_only),
+        share: pool.admit(request.client.ip)?,
+        request,
         last_attempt,
         error: ProxyError::NotExecuted,
         retries: 0,
@@ -84,11 +84,11 @@ pub(crate) async fn deliver(
         match delivery.try_backends().await {
             Ok(Some(response)) => return Ok(response),
             Ok(None) => {}
-            Err(error) => return Err(delivery.client_error(error)),
+            Err(error) => return Err(delivery.to_retryable_error_if_safe(error)),
         }
         // In a box, because every request would otherwise need room for this future.
         if !Box::pin(delivery.wait_for_node()).await {
-            return Err(delivery.client_error(delivery.error));
+            return Err(delivery.to_retryable_error_if_safe(delivery.error));
         }
     }
 }
@@ -102,10 +102,7 @@ struct Delivery<'a> {
     picker: BackendPicker<'a>,
     /// Counts the request towards its client's share of the pool's limit.
     share: Option<ShareGuard>,
-    /// The request, and what all its attempts have in common: `replay` keeps the body for retries,
-    /// `hold` is set if the request may wait for a node, and `end_streams` is cancelled when the
-    /// balancer stops waiting for requests that may never finish.
-    attempt: Attempt<'a>,
+    request: ClientRequest<'a>,
     last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds. It begins as `NotExecuted`. Once it is
     /// `Broken`, it must stay so, because the request may have been executed.
@@ -120,14 +117,18 @@ impl Delivery<'_> {
     async fn try_backends(&mut self) -> AttemptResult {
         let mut failed_backend: Option<Arc<Backend>> = None;
         for _ in 0..ATTEMPTS_MAX {
-            let body = self.attempt.replay.next_attempt().ok_or(self.error)?;
+            let body = self
+                .request
+                .replay_buffer
+                .next_attempt()
+                .ok_or(self.error)?;
             let Some(lease) = self.next_backend(failed_backend.take())? else {
                 break;
             };
             let backend = Arc::clone(lease.backend());
 
             // HTTP/1.1 cannot carry gRPC, but another instance of the service may speak HTTP/2.
-            if self.attempt.is_grpc
+            if self.request.is_grpc
                 && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http)
             {
                 if self.error == ProxyError::NotExecuted {
@@ -139,7 +140,7 @@ impl Delivery<'_> {
             if let Some(response) = self.try_backend(lease, body).await? {
                 return Ok(Some(response));
             }
-            if let Some(hold) = &mut self.attempt.hold {
+            if let Some(hold) = &mut self.request.hold {
                 hold.record_retry();
             }
             failed_backend = Some(backend);
@@ -181,32 +182,32 @@ impl Delivery<'_> {
 
     async fn try_backend(&mut self, lease: BackendLease, body: ReplayBody) -> AttemptResult {
         let backend = lease.backend();
-        let end_streams = self.attempt.end_streams;
+        let stream_shutdown = self.request.stream_shutdown;
         // A request that is safe to repeat can leave a frozen backend for another one. gRPC does
         // not need this, because pings close its connections. Missed health checks prove a freeze
         // only if the backend is concurrent, which means that it answers them during slow requests.
         let may_abandon =
-            self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
+            self.may_execute_again() && !self.request.is_grpc && backend.is_concurrent();
 
         let result = tokio::select! {
             biased;
-            result = self.attempt.send(backend, body) => result,
+            result = self.request.send(backend, body) => result,
             () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(UpstreamError::Frozen),
-            () = end_streams.cancelled(), if self.attempt.is_open_ended => return Err(ProxyError::Broken),
+            () = stream_shutdown.cancelled(), if self.request.is_open_ended => return Err(ProxyError::Broken),
         };
         let response = match result {
             Ok(response) => response,
             Err(failure) => return self.handle_failure(backend, &failure),
         };
 
-        outcome::record_response(self.pool, backend, &self.attempt, response.status());
+        outcome::record_response(self.pool, backend, &self.request, response.status());
         if self.should_retry(&response) {
             return Ok(None);
         }
 
         Ok(Some(into_client_response(
             response,
-            &self.attempt,
+            &self.request,
             lease,
             self.share.take(),
         )))
@@ -222,11 +223,11 @@ impl Delivery<'_> {
             )));
         }
 
-        outcome::record_failure(self.pool, backend, &self.attempt, failure);
-        let is_aborted = self.attempt.replay.progress() == UploadProgress::Aborted;
+        outcome::record_failure(self.pool, backend, &self.request, failure);
+        let is_aborted = self.request.replay_buffer.progress() == UploadProgress::Aborted;
         // Over HTTP/1, the body may be malformed while the client still waits for a response. Over
         // HTTP/2, an aborted body means that the stream has been reset.
-        if is_aborted && self.attempt.parts.version != Version::HTTP_2 {
+        if is_aborted && self.request.parts.version != Version::HTTP_2 {
             return Err(ProxyError::BadBody);
         }
         if matches!(failure, UpstreamError::Timeout(_)) {
@@ -236,27 +237,28 @@ impl Delivery<'_> {
         // A node at its connection limit is overloaded, and Quorate's client would mistake
         // `NotExecuted` for a lost quorum. Calls that are held wait for a node instead.
         if failure.is_connection_limit()
-            && self.attempt.hold.is_none()
+            && self.request.hold.is_none()
             && self.error == ProxyError::NotExecuted
         {
             self.error = ProxyError::Full;
         }
 
-        // The backend may have executed the request, in this attempt or before it reconnected.
-        if !failure.is_not_executed() || self.attempt.has_lost_connection {
+        let may_be_executed =
+            !failure.is_not_executed() || self.request.may_have_executed_before_reconnect;
+        if may_be_executed {
             if !self.may_execute_again() || is_aborted {
                 return Err(ProxyError::Broken);
             }
             self.error = ProxyError::Broken;
             self.executions += 1;
-            self.attempt.mark_as_resent();
+            self.request.mark_as_resent();
         }
         Ok(None)
     }
 
     /// Whether the request may go to another backend even if the current one has executed it.
     fn may_execute_again(&self) -> bool {
-        self.attempt.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
+        self.request.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
     }
 
     /// Whether a response is a refusal that the client should not get yet.
@@ -266,28 +268,29 @@ impl Delivery<'_> {
         // after it has already executed part of the request.
         if self.pool.kind != Kind::Node
             || !hold::is_retryable_rejection(headers)
-            || !self.attempt.replay.is_replayable()
+            || !self.request.replay_buffer.is_replayable()
         {
             return false;
         }
 
-        // A call that is held can wait for a node, or try another one at once. Other clients handle
-        // refusals themselves, and are only spared a node that is at its connection limit.
-        match self.attempt.hold {
-            Some(hold) => hold.continues_after_rejection() || self.picker.has_usable(),
-            None => hold::is_at_connection_limit(headers) && self.picker.has_usable(),
+        // A held call can wait for a node, or try another one at once. Other clients handle
+        // refusals themselves, so their requests are only retried if the node is at its connection
+        // limit.
+        match self.request.hold {
+            Some(hold) => hold.continues_after_rejection() || self.picker.has_usable_backend(),
+            None => hold::is_at_connection_limit(headers) && self.picker.has_usable_backend(),
         }
     }
 
     /// Waits until the nodes should be tried again. Returns `false` if the request has to fail.
     async fn wait_for_node(&mut self) -> bool {
-        let Some(hold) = self.attempt.hold.as_mut().filter(|hold| !hold.is_expired()) else {
+        let Some(hold) = self.request.hold.as_mut().filter(|hold| !hold.is_expired()) else {
             return false;
         };
 
         let waited = self
-            .attempt
-            .end_streams
+            .request
+            .stream_shutdown
             .run_until_cancelled(hold.wait_for_node(self.pool))
             .await;
         hold.record_retry();
@@ -295,12 +298,13 @@ impl Delivery<'_> {
         waited.is_some()
     }
 
-    /// Replaces an error with one after which the client repeats the call, if that is safe.
-    fn client_error(&self, error: ProxyError) -> ProxyError {
-        let is_safe = error == ProxyError::NotExecuted
-            || (error == ProxyError::Broken && self.attempt.is_idempotent);
-        match self.attempt.hold {
-            Some(hold) if is_safe && hold.policy.needs_no_connection_error() => {
+    /// Replaces an error with `NoConnection` if the call is safe to repeat, and the client (etcd's
+    /// Go client) would only repeat it after that error.
+    fn to_retryable_error_if_safe(&self, error: ProxyError) -> ProxyError {
+        let is_safe_to_repeat = error == ProxyError::NotExecuted
+            || (error == ProxyError::Broken && self.request.is_idempotent);
+        match self.request.hold {
+            Some(hold) if is_safe_to_repeat && hold.policy.needs_no_connection_error() => {
                 ProxyError::NoConnection
             }
             _ => error,
@@ -308,12 +312,12 @@ impl Delivery<'_> {
     }
 }
 
-/// Resolves once a backend is frozen and another one can take its request. Without one, waiting is
-/// the best chance.
+/// Resolves once a backend is frozen and another one can take its request. If there is no other
+/// backend, the request keeps waiting, because this one may recover.
 async fn wait_until_replaceable(backend: &Backend, picker: &BackendPicker<'_>) {
     loop {
         backend.wait_until_frozen().await;
-        if picker.has_usable() {
+        if picker.has_usable_backend() {
             return;
         }
     }
@@ -322,23 +326,29 @@ async fn wait_until_replaceable(backend: &Backend, picker: &BackendPicker<'_>) {
 /// Turns the response of a backend into that for the client.
 fn into_client_response(
     response: Response<BodySource>,
-    attempt: &Attempt<'_>,
+    request: &ClientRequest<'_>,
     lease: BackendLease,
     share: Option<ShareGuard>,
 ) -> Response<ProxyBody> {
     // There will be no retry, so the buffered request body can be freed.
-    attempt.replay.commit();
+    request.replay_buffer.rule_out_retries();
 
     let backend = lease.backend();
-    let is_gateway = backend.kind == Kind::Node
-        && !attempt.is_grpc
-        && attempt.parts.uri.path().starts_with("/v3");
+    let is_json_gateway = backend.kind == Kind::Node
+        && !request.is_grpc
+        && request.parts.uri.path().starts_with("/v3");
     let is_stream =
-        attempt.is_open_ended || streams::is_subscription(&attempt.parts, response.headers());
-    let interruption = is_stream.then(|| attempt.stream_interruption(backend));
+        request.is_open_ended || streams::is_subscription(&request.parts, response.headers());
+    let interruption = is_stream.then(|| request.stream_interruption(backend));
 
     response.map(|source| {
-        let body = BackendBody::new(source, attempt.replay.clone(), lease, share, is_gateway);
+        let body = BackendBody::new(
+            source,
+            request.replay_buffer.clone(),
+            lease,
+            share,
+            is_json_gateway,
+        );
         ProxyBody::Backend(Box::new(body.with_interruption(interruption)))
     })
 }

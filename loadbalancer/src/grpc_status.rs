@@ -3,18 +3,21 @@
 use http::{HeaderMap, HeaderValue};
 use kv_proto::internals::{self, ERROR_HEADER, OUTCOME_HEADER};
 
-/// etcd's message for an unknown outcome, which its clients recognize. It is not to be confused
-/// with `internals::UNKNOWN_OUTCOME`, a value of the outcome header.
-pub(crate) const UNKNOWN_OUTCOME: &str =
+/// etcd's message for an unknown outcome, which its clients recognize.
+pub(crate) const UNKNOWN_OUTCOME_MESSAGE: &str =
     "etcdserver: request timed out, possibly due to connection lost";
 
 /// The trailers of a gRPC response that broke off: the connection to the node was lost, or the node
 /// has cancelled it. The request may have been executed, so this must not be the error of a
-/// rejected one. With this code, etcd's client libraries also resume a watch.
+/// rejected one. The code `Unavailable` also makes etcd's client libraries resume a watch.
 #[must_use]
 pub(crate) fn broken_stream_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(4);
-    add_status(&mut trailers, tonic::Code::Unavailable, UNKNOWN_OUTCOME);
+    add_status(
+        &mut trailers,
+        tonic::Code::Unavailable,
+        UNKNOWN_OUTCOME_MESSAGE,
+    );
     let may_be_executed = true;
     add_error_code(&mut trailers, "connection_lost", may_be_executed);
     trailers

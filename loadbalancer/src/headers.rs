@@ -41,15 +41,15 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// Removes the headers that apply only to the connection on which a message arrived.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    // Most messages have none or one. Comparing names is faster than looking up each of the nine,
-    // which hashes it.
-    let found: Vec<HeaderName> = headers
+    // Most messages have none or one. Scanning the names is faster than a hash lookup for each
+    // entry of `HOP_BY_HOP`.
+    let hop_by_hop_names: Vec<HeaderName> = headers
         .keys()
         .filter(|name| HOP_BY_HOP.contains(name))
         .cloned()
         .collect();
 
-    for name in found {
+    for name in hop_by_hop_names {
         if name == TRANSFER_ENCODING {
             // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, 6.3).
             headers.remove(CONTENT_LENGTH);
@@ -151,7 +151,7 @@ pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, expected: &str) 
 /// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the
 /// connection, which all clients share.
 #[must_use]
-pub(crate) fn is_too_large(head: &Request<()>) -> bool {
+pub(crate) fn is_too_large_for_http2(head: &Request<()>) -> bool {
     const BYTES_MAX: usize = 60 << 10;
     // As in RFC 9113, 6.5.2.
     const FIELD_OVERHEAD_BYTES: usize = 32;
@@ -180,7 +180,7 @@ pub(crate) struct ForwardedRequest<'a> {
     /// The head that the client has sent.
     pub parts: &'a Parts,
     /// The length of the body, if the client has announced it.
-    pub length: Option<u64>,
+    pub body_length: Option<u64>,
     pub client: &'a ClientInfo,
     pub backend: SocketAddr,
 }
@@ -193,7 +193,7 @@ impl ForwardedRequest<'_> {
         let mut headers = self.common_headers(&host);
         headers.insert(HOST, host);
 
-        if self.length.is_none() {
+        if self.body_length.is_none() {
             // Otherwise hyper would drop the body of a GET.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
             // hyper sends only the trailers that `Trailer` announces. They are dropped on purpose,
@@ -255,11 +255,11 @@ impl ForwardedRequest<'_> {
     /// The host that the client has asked for: web apps compare it with `Origin`. Without one, the
     /// address of the backend.
     fn host(self) -> HeaderValue {
-        let in_url = self.parts.uri.authority().and_then(|authority| {
+        let url_host = self.parts.uri.authority().and_then(|authority| {
             let without_user = authority.as_str().rsplit('@').next()?;
             HeaderValue::from_str(without_user).ok()
         });
-        let host = in_url.or_else(|| self.parts.headers.get(HOST).cloned());
+        let host = url_host.or_else(|| self.parts.headers.get(HOST).cloned());
         host.unwrap_or_else(|| {
             self.backend
                 .to_string()
@@ -283,7 +283,7 @@ impl ForwardedRequest<'_> {
         Uri::from_parts(url).unwrap_or_default()
     }
 
-    /// The headers that are the same in both versions.
+    /// The headers that are the same for HTTP/1.1 and HTTP/2.
     fn common_headers(self, host: &HeaderValue) -> HeaderMap {
         let original = &self.parts.headers;
         // `keep-alive` is removed in any case. Leaving it out keeps this set empty for most
@@ -298,11 +298,12 @@ impl ForwardedRequest<'_> {
         let mut cookies = Vec::new();
         for (name, value) in original {
             match *name {
-                // These are written anew, below or by the caller.
+                // These are set separately, below or by the caller.
                 HOST | CONTENT_LENGTH | TE => {}
                 _ if HOP_BY_HOP.contains(name) => {}
                 _ if connection_options.contains(name)
                     && !BALANCER_HEADERS.contains(&name.as_str()) => {}
+                // Forwarding headers, which the balancer sets itself.
                 _ if self.client.should_strip_header(name) => {}
                 COOKIE => cookies.push(value.as_bytes()),
                 _ => drop(headers.append(name, value.clone())),
@@ -321,10 +322,10 @@ impl ForwardedRequest<'_> {
         if has_token(original, &TE, "trailers") {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
-        // Safe methods normally have no body (RFC 9110, 8.6).
-        if let Some(length) = self
-            .length
-            .filter(|length| *length > 0 || !self.parts.method.is_safe())
+        // `Content-Length: 0` is omitted for safe methods, which normally have no body (RFC 9110,
+        // 8.6).
+        if let Some(length) = self.body_length
+            && (length > 0 || !self.parts.method.is_safe())
         {
             headers.insert(CONTENT_LENGTH, length.into());
         }
@@ -355,14 +356,15 @@ mod tests {
     fn forwarded_request<'a>(parts: &'a Parts, client: &'a ClientInfo) -> ForwardedRequest<'a> {
         ForwardedRequest {
             parts,
-            length: Some(0),
+            body_length: Some(0),
             client,
             backend: BACKEND.into(),
         }
     }
 
     fn http1_headers(parts: &Parts) -> Vec<String> {
-        let request = forwarded_request(parts, &client()).to_http1(false);
+        let is_websocket = false;
+        let request = forwarded_request(parts, &client()).to_http1(is_websocket);
         let mut headers: Vec<String> = request
             .headers()
             .iter()
@@ -420,19 +422,21 @@ mod tests {
 
     #[test]
     fn grpc_request_keeps_its_uri_or_gets_one() {
-        let full = request_parts(
+        let absolute_url = request_parts(
             Request::post("http://cluster/etcdserverpb.KV/Put")
                 .header("te", "trailers")
                 .header("x-forwarded-for", "1.1.1.1"),
         );
-        let request = forwarded_request(&full, &client()).to_node_grpc();
+        let request = forwarded_request(&absolute_url, &client()).to_node_grpc();
         assert_eq!(request.uri(), "http://cluster/etcdserverpb.KV/Put");
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.headers()["x-forwarded-for"], "10.0.0.9");
 
-        let bare = request_parts(Request::post("/etcdserverpb.KV/Put"));
+        let path_only = request_parts(Request::post("/etcdserverpb.KV/Put"));
         assert_eq!(
-            forwarded_request(&bare, &client()).to_node_grpc().uri(),
+            forwarded_request(&path_only, &client())
+                .to_node_grpc()
+                .uri(),
             "http://10.0.0.7:3000/etcdserverpb.KV/Put"
         );
     }
@@ -464,7 +468,8 @@ mod tests {
         let parts = request_parts(
             Request::get("http://user:secret@a.example?b").header("host", "other.example"),
         );
-        let request = forwarded_request(&parts, &client()).to_http1(false);
+        let is_websocket = false;
+        let request = forwarded_request(&parts, &client()).to_http1(is_websocket);
         assert_eq!(request.uri().to_string(), "/?b");
         assert_eq!(request.headers()["host"], "a.example");
     }

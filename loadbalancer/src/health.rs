@@ -5,7 +5,7 @@
 //!   failures in a row. The very first result decides at once.
 //! - **Requests** eject a backend by opening its circuit breaker: at once if no connection could be
 //!   made, otherwise after `eject_after` failures in a row. After a while the circuit is half open,
-//!   and a single request finds out whether the backend has recovered.
+//!   and a single trial request finds out whether the backend has recovered.
 //!
 //! A backend that becomes `Up` again, or answers a request, is no longer ejected.
 
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Breaker, BreakerRules, Circuit};
 
-/// The longest that one request keeps others from finding out whether a backend has recovered.
+/// How long a trial request to a half open backend may take before another trial is admitted.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Thresholds for changing the state of a backend.
@@ -134,12 +134,13 @@ impl Health {
     pub(crate) fn state(&mut self, now: Instant) -> (State, Instant) {
         if self.state == State::Ejected && self.breaker.circuit(now) == Circuit::HalfOpen {
             // It has been half open since the ejection ended, which can be long before `now`.
-            self.update_state(self.breaker.admits_from().unwrap_or(now));
+            let ejection_end = self.breaker.admits_from().unwrap_or(now);
+            self.update_state(ejection_end);
         }
         (self.state, self.state_since)
     }
 
-    /// The circuit at `now`. Requests open it whatever the checks say.
+    /// The circuit at `now`. Failed requests open it regardless of the health checks.
     #[must_use]
     pub(crate) fn circuit(&self, now: Instant) -> Circuit {
         self.breaker.circuit(now)
@@ -213,10 +214,11 @@ impl Health {
         self.is_healthy == Some(false)
     }
 
-    /// Whether it can be tried if no backend is usable. Health checks can be wrong, and failed
-    /// requests may concern only some pages, so such backends are tried. A service that accepts no
-    /// connections is left alone, so that its clients fail at once. Storage nodes are tried in any
-    /// case: the only one that works may have had a bad moment.
+    /// Whether the backend may be tried if none is usable. Most may, because health checks can be
+    /// wrong, and failed requests may concern only some pages.
+    ///
+    /// The exception is a service that was ejected for refusing connections: its clients should
+    /// fail at once. A storage node is tried even then, because it may be the only one that works.
     #[must_use]
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.state {
@@ -270,13 +272,21 @@ impl Health {
 mod tests {
     use super::*;
 
+    const PASSED: bool = true;
+    const FAILED: bool = false;
+
     fn after_ms(start: Instant, ms: u64) -> Instant {
         start + Duration::from_millis(ms)
     }
 
+    fn state_at(health: &mut Health, now: Instant) -> State {
+        let (state, _since) = health.state(now);
+        state
+    }
+
     fn healthy_since(start: Instant) -> Health {
         let mut health = Health::new(Thresholds::default(), start);
-        health.record_check(true, start);
+        health.record_check(PASSED, start);
         health
     }
 
@@ -284,22 +294,22 @@ mod tests {
     fn first_check_sets_the_state_and_changes_need_consecutive_results() {
         let start = Instant::now();
         let mut health = Health::new(Thresholds::default(), start);
-        assert_eq!(health.state(start).0, State::Unchecked);
-        assert!(health.record_check(true, start));
-        assert_eq!(health.state(start).0, State::Up);
+        assert_eq!(state_at(&mut health, start), State::Unchecked);
+        assert!(health.record_check(PASSED, start));
+        assert_eq!(state_at(&mut health, start), State::Up);
 
-        assert!(!health.record_check(false, after_ms(start, 500)));
-        assert!(!health.record_check(true, after_ms(start, 1000)));
-        assert!(!health.record_check(false, after_ms(start, 1500)));
-        assert!(health.record_check(false, after_ms(start, 2000)));
+        assert!(!health.record_check(FAILED, after_ms(start, 500)));
+        assert!(!health.record_check(PASSED, after_ms(start, 1000)));
+        assert!(!health.record_check(FAILED, after_ms(start, 1500)));
+        assert!(health.record_check(FAILED, after_ms(start, 2000)));
         assert_eq!(
             health.state(after_ms(start, 2000)),
             (State::Down, after_ms(start, 2000))
         );
 
-        assert!(!health.record_check(true, after_ms(start, 2500)));
-        assert!(health.record_check(true, after_ms(start, 3000)));
-        assert_eq!(health.state(after_ms(start, 3000)).0, State::Up);
+        assert!(!health.record_check(PASSED, after_ms(start, 2500)));
+        assert!(health.record_check(PASSED, after_ms(start, 3000)));
+        assert_eq!(state_at(&mut health, after_ms(start, 3000)), State::Up);
     }
 
     #[test]
@@ -308,7 +318,7 @@ mod tests {
         for (recovered, state) in [(true, State::Up), (false, State::Ejected)] {
             let mut health = healthy_since(start);
             health.record_failure(FailureKind::Connect, start);
-            assert_eq!(health.state(start).0, State::Ejected);
+            assert_eq!(state_at(&mut health, start), State::Ejected);
             assert!(!health.try_pass_circuit(after_ms(start, 999)));
 
             assert_eq!(
@@ -326,7 +336,7 @@ mod tests {
             } else {
                 health.record_failure(FailureKind::Request, after_ms(start, 1600))
             };
-            assert_eq!(health.state(after_ms(start, 1600)).0, state);
+            assert_eq!(state_at(&mut health, after_ms(start, 1600)), state);
         }
     }
 
@@ -343,8 +353,12 @@ mod tests {
                 health.record_failure(failure, start);
             }
 
-            health.record_check(true, after_ms(start, 500));
-            assert_eq!(health.state(after_ms(start, 500)).0, state, "{failure:?}");
+            health.record_check(PASSED, after_ms(start, 500));
+            assert_eq!(
+                state_at(&mut health, after_ms(start, 500)),
+                state,
+                "{failure:?}"
+            );
         }
     }
 
@@ -362,7 +376,7 @@ mod tests {
         }
 
         assert!(health.record_failure(FailureKind::Request, start));
-        assert_eq!(health.state(start).0, State::Ejected);
+        assert_eq!(state_at(&mut health, start), State::Ejected);
     }
 
     #[test]
@@ -371,15 +385,15 @@ mod tests {
         let mut health = healthy_since(start);
         health.record_failure(FailureKind::Connect, start);
         assert!(health.record_success(start));
-        assert_eq!(health.state(start).0, State::Up);
+        assert_eq!(state_at(&mut health, start), State::Up);
 
         health.record_failure(FailureKind::Connect, start);
-        health.record_check(false, start);
-        health.record_check(false, start);
-        assert_eq!(health.state(start).0, State::Down);
-        health.record_check(true, start);
-        assert!(health.record_check(true, start));
-        assert_eq!(health.state(start).0, State::Up);
+        health.record_check(FAILED, start);
+        health.record_check(FAILED, start);
+        assert_eq!(state_at(&mut health, start), State::Down);
+        health.record_check(PASSED, start);
+        assert!(health.record_check(PASSED, start));
+        assert_eq!(state_at(&mut health, start), State::Up);
     }
 
     #[test]
@@ -387,12 +401,12 @@ mod tests {
         let start = Instant::now();
         let mut health = Health::new(Thresholds::default(), start);
         assert!(health.set_wrong_cluster(true, start));
-        assert!(!health.record_check(true, start));
-        assert_eq!(health.state(start).0, State::WrongCluster);
+        assert!(!health.record_check(PASSED, start));
+        assert_eq!(state_at(&mut health, start), State::WrongCluster);
 
         assert!(!health.set_wrong_cluster(true, start));
         assert!(health.set_wrong_cluster(false, start));
-        assert_eq!(health.state(start).0, State::Up);
+        assert_eq!(state_at(&mut health, start), State::Up);
     }
 
     #[test]
@@ -401,10 +415,10 @@ mod tests {
         let mut health = healthy_since(start);
         assert!(health.set_draining(true, start));
         health.record_failure(FailureKind::Connect, start);
-        assert_eq!(health.state(start).0, State::Draining);
+        assert_eq!(state_at(&mut health, start), State::Draining);
 
         health.record_success(start);
         assert!(health.set_draining(false, start));
-        assert_eq!(health.state(start).0, State::Up);
+        assert_eq!(state_at(&mut health, start), State::Up);
     }
 }

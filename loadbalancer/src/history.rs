@@ -12,7 +12,7 @@ pub(crate) struct RateHistory {
 
 impl RateHistory {
     /// Records the total number of requests at the end of a second.
-    pub(crate) fn sample(&mut self, total: u64) {
+    pub(crate) fn record_total(&mut self, total: u64) {
         if self.per_second.len() == WINDOW_SECONDS {
             self.per_second.pop_front();
         }
@@ -38,7 +38,7 @@ mod tests {
     fn history_keeps_the_last_minute() {
         let mut history = RateHistory::default();
         for second in 1..=100u64 {
-            history.sample(second * second);
+            history.record_total(second * second);
         }
 
         let rates = history.per_second();

@@ -17,8 +17,9 @@ use crate::proxy::Proxy;
 /// How long streams continue after their port has closed. In that time, a `Lock` call that does not
 /// have to wait finishes, and HTTP/2 clients learn that they must resume on another connection.
 const STREAM_GRACE: Duration = Duration::from_millis(50);
-/// How long clients of the store have to read their last responses and disconnect. A frozen client
-/// never does, and waiting for it would prolong the downtime of the web port, which closes first.
+/// How long clients of the store have to read their last responses and disconnect. A suspended
+/// client never does, and waiting for it would prolong the downtime of the web port, which closes
+/// first.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -41,13 +42,13 @@ impl ProxyListener {
         let shared_proxy = Arc::clone(&proxy);
         // The outer closure runs for each connection; `Sender` describes its client.
         let task = tokio::spawn(port.serve(listener, move |sender: Sender| {
-            let visitor = ClientInfo::new(sender.address.ip(), sender.is_secure);
-            let connection = Arc::new((Arc::clone(&shared_proxy), visitor));
+            let peer = ClientInfo::new(sender.address.ip(), sender.is_secure);
+            let connection = Arc::new((Arc::clone(&shared_proxy), peer));
             move |request| {
                 let connection = Arc::clone(&connection);
                 async move {
-                    let (proxy, visitor) = &*connection;
-                    proxy.handle(request, visitor).await
+                    let (proxy, peer) = &*connection;
+                    proxy.handle(request, peer).await
                 }
             }
         }));
@@ -64,13 +65,13 @@ impl ProxyListener {
     /// finished in time.
     pub(crate) async fn drain(mut self, deadline: Instant) -> bool {
         self.stop.cancel();
-        if let Ok(finished) = timeout(STREAM_GRACE, &mut self.task).await {
-            return finished.unwrap_or(false);
+        if let Ok(all_finished) = timeout(STREAM_GRACE, &mut self.task).await {
+            return all_finished.unwrap_or(false);
         }
 
         self.proxy.end_streams();
         let finished = tokio::select! {
-            finished = &mut self.task => return finished.unwrap_or(false),
+            all_finished = &mut self.task => return all_finished.unwrap_or(false),
             // All requests to the store have ended, but some clients have not disconnected.
             () = wait_until_idle(&self.pool), if self.pool.kind == Kind::Node => true,
             () = sleep_until(deadline) => false,

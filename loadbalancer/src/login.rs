@@ -58,6 +58,7 @@ impl Login {
             result = self.request_member_list(channel).await;
         }
 
+        // Log only the first rejection, and the first success after it.
         match &result {
             Ok(_) if self.has_warned.swap(false, Relaxed) => {
                 tracing::info!("the member list is available again")
@@ -99,13 +100,14 @@ impl Login {
             return None;
         }
 
-        let token = tokio::time::timeout(LOGIN_TIMEOUT, client.token()).await;
-        if let Ok(Ok(token)) = token {
+        let login_result = tokio::time::timeout(LOGIN_TIMEOUT, client.token()).await;
+        if let Ok(Ok(token)) = login_result {
+            // The token is `None` if authentication is disabled.
             return MetadataValue::try_from(token?.as_bytes()).ok();
         }
 
         *self.failed_at.lock() = Some(Instant::now());
-        if let Ok(Err(error @ Error::Rejected { .. })) = token {
+        if let Ok(Err(error @ Error::Rejected { .. })) = login_result {
             tracing::warn!(%error, "cannot log in with --user");
         }
         None

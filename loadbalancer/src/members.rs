@@ -46,10 +46,10 @@ impl MemberSource {
     /// A source that connects to the node with its first request. `None` if the node's address does
     /// not form a valid URL.
     #[must_use]
-    pub(crate) fn new(dial: &Dialer, timeout: Duration) -> Option<Self> {
+    pub(crate) fn new(dialer: &Dialer, timeout: Duration) -> Option<Self> {
         Some(MemberSource {
-            addr: dial.addr,
-            channel: dial.grpc_channel(timeout)?,
+            addr: dialer.addr,
+            channel: dialer.grpc_channel(timeout)?,
         })
     }
 
@@ -154,7 +154,7 @@ mod tests {
             .map(|a| a.parse().unwrap())
             .into();
 
-        for (addr, on_loopback, expected) in [
+        for (addr, seeds_on_loopback, expected) in [
             ("0.0.0.0:12379", true, false),
             ("[::]:12379", true, false),
             ("127.0.0.1:12379", false, false),
@@ -166,7 +166,7 @@ mod tests {
             ("10.1.1.2:2379", false, true),
         ] {
             assert_eq!(
-                is_reachable(addr.parse().unwrap(), on_loopback, &listen_addrs),
+                is_reachable(addr.parse().unwrap(), seeds_on_loopback, &listen_addrs),
                 expected,
                 "{addr}"
             );

@@ -11,7 +11,7 @@
 //! circuit of another.
 //!
 //! A backend is ejected for a while after failed requests. A `BackendLease` counts one request in
-//! flight, and `Suspicion` ranks backends by their recent failures.
+//! flight.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -88,7 +88,6 @@ pub(crate) struct Pool {
     pub id: u64,
     /// Nodes or web apps.
     pub kind: Kind,
-    /// Counters.
     pub totals: PoolCounters,
     /// Clients of the listener. Together they can have as many requests in flight as the backends
     /// accept. `None` for the pool of a service with a path.
@@ -164,8 +163,8 @@ impl Pool {
             "discovery limits the number of backends"
         );
 
-        // If no backend is usable, the unhealthy ones get the requests, so the previous limit
-        // stays.
+        // Set the listener's limit of requests in flight to the capacity of the backends. If none
+        // is usable, the unhealthy ones get the requests, so the previous limit stays.
         if let Some(clients) = &self.clients
             && backends.iter().any(|backend| backend.is_usable())
         {
@@ -179,7 +178,8 @@ impl Pool {
                     backend.in_flight()
                 }
             });
-            clients.allow_requests(capacities.sum());
+            let requests_max = capacities.sum();
+            clients.allow_requests(requests_max);
         }
 
         self.backends.store(Arc::new(backends));
@@ -197,8 +197,12 @@ impl Pool {
     #[must_use]
     pub(crate) fn circuit(&self) -> Circuit {
         let backends = self.backends.load();
-        let has_backend_in =
-            |state: State| backends.iter().any(|backend| backend.state().0 == state);
+        let has_backend_in = |wanted: State| {
+            backends.iter().any(|backend| {
+                let (state, _since) = backend.state();
+                state == wanted
+            })
+        };
         if backends.iter().any(|backend| backend.is_last_resort()) {
             Circuit::Closed
         } else if has_backend_in(State::HalfOpen) {
@@ -281,7 +285,7 @@ pub(crate) struct BackendPicker<'a> {
     position: usize,
     /// Bit i is set if backend i has been chosen already or was full.
     tried_mask: u64,
-    /// Bit i is set if another request is finding out whether backend i has recovered.
+    /// Bit i is set if backend i is half open, and another request is already testing it.
     on_trial_mask: u64,
 }
 
@@ -298,8 +302,9 @@ impl BackendPicker<'_> {
 
         let mut has_full_backend = false;
         loop {
-            let usable = self.untried_mask(|backend| backend.is_usable()) & !self.on_trial_mask;
-            let mut candidates = usable;
+            let usable_mask =
+                self.untried_mask(|backend| backend.is_usable()) & !self.on_trial_mask;
+            let mut candidates = usable_mask;
             // If the usable backends are full, their load must not move to the unhealthy ones.
             if candidates == 0 && !has_full_backend {
                 candidates = self.last_resort_mask();
@@ -308,7 +313,7 @@ impl BackendPicker<'_> {
                 }
             }
 
-            let Some(index) = nth_set_bit(candidates, self.position) else {
+            let Some(index) = nth_set_bit_cyclic(candidates, self.position) else {
                 return Err(if has_full_backend {
                     PickError::Full
                 } else {
@@ -317,7 +322,8 @@ impl BackendPicker<'_> {
             };
             // A half open backend takes one request at a time. A last resort is tried whatever the
             // state of its circuit.
-            if usable != 0 && !self.backends[index].try_pass_circuit() {
+            let is_last_resort = usable_mask == 0;
+            if !is_last_resort && !self.backends[index].try_pass_circuit() {
                 self.on_trial_mask |= 1 << index;
                 continue;
             }
@@ -340,12 +346,14 @@ impl BackendPicker<'_> {
     }
 
     /// Whether a usable backend that answered its last check has not been tried yet.
-    pub(crate) fn has_usable(&self) -> bool {
+    pub(crate) fn has_usable_backend(&self) -> bool {
         self.untried_mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None)
             != 0
     }
 
-    /// The least suspect of the backends that can be tried if none is usable.
+    /// A bit for each backend to try if none is usable. It selects those with the least evidence of
+    /// a fault: first the ones that at most fail their checks, then the ones whose checks time out,
+    /// and finally the ones whose requests fail.
     fn last_resort_mask(&self) -> u64 {
         for level in [Suspicion::None, Suspicion::Unresponsive, Suspicion::Failing] {
             let mask = self
@@ -370,7 +378,7 @@ impl BackendPicker<'_> {
 }
 
 /// The index of the (`n` mod number of set bits)th set bit.
-fn nth_set_bit(mut mask: u64, n: usize) -> Option<usize> {
+fn nth_set_bit_cyclic(mut mask: u64, n: usize) -> Option<usize> {
     let count = mask.count_ones() as usize;
     if count == 0 {
         return None;
@@ -391,23 +399,30 @@ mod tests {
     use crate::upstream::Limits;
     use std::time::{Duration, Instant};
 
-    fn node_pool(up: &[bool], in_flight_max: usize) -> Pool {
+    const AMPLE_IN_FLIGHT_MAX: usize = 10;
+
+    fn node_pool(check_results: &[bool], in_flight_max: usize) -> Pool {
         let connections_max = 1;
         let requests_max = 1;
         let pool = Pool::for_listener(Kind::Node, Clients::new(connections_max, requests_max));
-        pool.publish(checked_backends(Kind::Node, up, in_flight_max));
+        pool.publish(checked_backends(Kind::Node, check_results, in_flight_max));
         pool
     }
 
-    /// A backend for each entry of `up`, which is the result of its first health check. Backend `i`
-    /// has the port `1000 + i`.
-    fn checked_backends(kind: Kind, up: &[bool], in_flight_max: usize) -> Vec<Arc<Backend>> {
+    /// A backend for each entry of `check_results`, which says whether its first health check
+    /// passed. Backend `i` has the port `1000 + i`.
+    fn checked_backends(
+        kind: Kind,
+        check_results: &[bool],
+        in_flight_max: usize,
+    ) -> Vec<Arc<Backend>> {
         let limits = Limits {
             in_flight_max,
             ..Limits::default()
         };
 
-        up.iter()
+        check_results
+            .iter()
             .enumerate()
             .map(|(i, &passed)| {
                 let addr =
@@ -434,7 +449,7 @@ mod tests {
 
     #[test]
     fn requests_are_spread_evenly_while_a_backend_is_down() {
-        let pool = node_pool(&[true, false, true, true], 10);
+        let pool = node_pool(&[true, false, true, true], AMPLE_IN_FLIGHT_MAX);
         let mut counts = [0; 4];
         for _ in 0..300 {
             counts[usize::from(port(&pool.picker().next_backend().unwrap())) - 1000] += 1;
@@ -444,7 +459,7 @@ mod tests {
 
     #[test]
     fn picker_tries_each_healthy_backend_once_before_unhealthy_ones() {
-        let pool = node_pool(&[true, false, true], 10);
+        let pool = node_pool(&[true, false, true], AMPLE_IN_FLIGHT_MAX);
         let mut picker = pool.picker();
 
         let first = port(&picker.next_backend().unwrap());
@@ -458,14 +473,14 @@ mod tests {
 
     #[test]
     fn ejected_backends_are_a_last_resort_but_draining_ones_are_not() {
-        let pool = node_pool(&[true, true], 10);
-        let list = pool.backends();
-        list[0].record_failure(FailureKind::Connect, &"refused");
-        list[1].record_failure(FailureKind::Connect, &"refused");
+        let pool = node_pool(&[true, true], AMPLE_IN_FLIGHT_MAX);
+        let backends = pool.backends();
+        backends[0].record_failure(FailureKind::Connect, &"refused");
+        backends[1].record_failure(FailureKind::Connect, &"refused");
         assert_eq!(pool.usable_count(), 0);
         assert!(pool.picker().next_backend().is_ok());
 
-        list[0].set_draining(true);
+        backends[0].set_draining(true);
         for _ in 0..4 {
             assert_eq!(port(&pool.picker().next_backend().unwrap()), 1001);
         }
@@ -473,24 +488,29 @@ mod tests {
 
     #[test]
     fn full_backends_are_skipped_and_then_the_request_is_rejected() {
-        let pool = node_pool(&[true, true, false], 2);
-        let held: Vec<_> = (0..4)
+        let in_flight_max = 2;
+        let pool = node_pool(&[true, true, false], in_flight_max);
+        let leases: Vec<_> = (0..4)
             .map(|_| pool.picker().next_backend().unwrap())
             .collect();
         assert_eq!(pool.picker().next_backend().err(), Some(PickError::Full));
 
-        drop(held);
+        drop(leases);
         assert!(pool.picker().next_backend().is_ok());
     }
 
     #[test]
     fn the_limit_of_a_service_applies_to_all_its_backends_together() {
         let pool = Pool::for_service(1);
-        pool.publish(checked_backends(Kind::Web, &[true, true], 10));
-        let held = pool.picker().next_backend().unwrap();
+        pool.publish(checked_backends(
+            Kind::Web,
+            &[true, true],
+            AMPLE_IN_FLIGHT_MAX,
+        ));
+        let lease = pool.picker().next_backend().unwrap();
         assert_eq!(pool.picker().next_backend().err(), Some(PickError::Full));
 
-        drop(held);
+        drop(lease);
         assert!(pool.picker().next_backend().is_ok());
     }
 
@@ -500,8 +520,12 @@ mod tests {
             (FailureKind::Request, Circuit::Closed),
             (FailureKind::Connect, Circuit::Open),
         ] {
-            let pool = Pool::for_service(10);
-            pool.publish(checked_backends(Kind::Web, &[true, true], 10));
+            let pool = Pool::for_service(AMPLE_IN_FLIGHT_MAX);
+            pool.publish(checked_backends(
+                Kind::Web,
+                &[true, true],
+                AMPLE_IN_FLIGHT_MAX,
+            ));
             for backend in pool.backends().iter() {
                 // By default, five failures in a row eject a backend.
                 for _ in 0..5 {
@@ -532,7 +556,7 @@ mod tests {
         fn nth_set_bit_is_the_nth_of_the_list(mask: u64, n in 0usize..1000) {
             let bits: Vec<usize> = (0..64).filter(|i| mask & (1 << i) != 0).collect();
             let expected = bits.get(n % bits.len().max(1)).copied();
-            proptest::prop_assert_eq!(nth_set_bit(mask, n), expected);
+            proptest::prop_assert_eq!(nth_set_bit_cyclic(mask, n), expected);
         }
     }
 }

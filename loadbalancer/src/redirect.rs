@@ -25,7 +25,7 @@ pub(crate) fn redirect_to_https(
     )
 }
 
-/// Like [`redirect_to_https`], for the host that the client has asked for.
+/// Like [`redirect_to_https`], with an explicit host. Without a valid one, the status is 400.
 #[must_use]
 pub(crate) fn redirect_to_https_host(
     host: Option<&[u8]>,
@@ -57,7 +57,7 @@ fn https_location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderVal
         Some(HTTPS_PORT) => authority.host().to_owned(),
         Some(port) => format!("{}:{port}", authority.host()),
     };
-    // User names do not belong into links.
+    // Strip any user name and password.
     let authority = authority.rsplit('@').next()?;
 
     let path = uri.path_and_query().map(|path| path.as_str());

@@ -1,8 +1,8 @@
 //! A request body that can be sent again.
 //!
-//! Until the response begins, the parts of the body that were already sent are kept, up to
+//! Until the response begins, the parts of the body that were already sent are buffered, up to
 //! [`REPLAY_BYTES_MAX`]. Large ones share their bytes instead of copying them. If an attempt fails
-//! without being executed, the next one starts with the kept parts and continues with the rest.
+//! without being executed, the next one starts with the buffered parts and continues with the rest.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -17,27 +17,27 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is
+/// Maximum number of bytes of a body that are buffered for a retry: etcd's limit for a request is
 /// 1.5 MiB, plus some space for framing.
 pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 
-/// The most bytes that are kept for all requests together. Beyond this limit, requests are not
+/// The most bytes that are buffered for all requests together. Beyond this limit, requests are not
 /// retried.
 const KEPT_BYTES_MAX: usize = 128 << 20;
-static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
+static TOTAL_BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Smaller parts are copied, because sharing one would keep its whole read buffer, of at least this
 /// size, in memory. The first part of a body is always shared.
-const SHARED_BYTES_MIN: usize = 8 << 10;
+const ZERO_COPY_BYTES_MIN: usize = 8 << 10;
 
 /// Errors of a forwarded body.
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A frame that has been read from the client, and is kept for the next attempt.
+/// A frame that has been read from the client, and is buffered for the next attempt.
 #[derive(Debug, Clone)]
-enum KeptFrame {
+enum BufferedFrame {
     Data(Bytes),
-    /// Small parts, joined.
-    Copied(BytesMut),
+    /// Consecutive small parts, copied into one buffer.
+    Coalesced(BytesMut),
     Trailers(HeaderMap),
 }
 
@@ -45,10 +45,10 @@ enum KeptFrame {
 #[derive(Debug)]
 struct ReplayState<B> {
     source: B,
-    kept_frames: Vec<KeptFrame>,
-    kept_bytes: usize,
-    /// False once a limit on kept bytes is exceeded, or `commit` has ruled out another attempt.
-    replayable: bool,
+    buffered_frames: Vec<BufferedFrame>,
+    buffered_bytes: usize,
+    /// False once a limit on buffered bytes is exceeded, or after `rule_out_retries`.
+    is_replayable: bool,
     progress: UploadProgress,
     is_http2: bool,
     /// The length of the whole body, if the client has announced it.
@@ -57,7 +57,7 @@ struct ReplayState<B> {
     last_read_at: Option<Instant>,
     /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an
     /// error.
-    attempt: u32,
+    current_attempt: u32,
 }
 
 /// How much of the client's body has been read.
@@ -84,42 +84,42 @@ impl<B> Clone for ReplayBuffer<B> {
 /// The body of one attempt.
 #[derive(Debug)]
 pub(crate) struct ReplayBody<B = Incoming> {
-    shared: Arc<Mutex<ReplayState<B>>>,
+    state: Arc<Mutex<ReplayState<B>>>,
     attempt: u32,
-    /// The index of the next kept frame to send.
+    /// The index of the next buffered frame to send.
     next_frame: usize,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
     /// Wraps the body of a request with this version.
     pub(crate) fn new(source: B, version: Version) -> Self {
-        let shared = ReplayState {
+        let state = ReplayState {
             is_http2: version == Version::HTTP_2,
             length: source.size_hint().exact(),
             last_read_at: None,
             source,
-            kept_frames: Vec::new(),
-            kept_bytes: 0,
-            replayable: true,
+            buffered_frames: Vec::new(),
+            buffered_bytes: 0,
+            is_replayable: true,
             progress: UploadProgress::Pending,
-            attempt: 0,
+            current_attempt: 0,
         };
-        ReplayBuffer(Arc::new(Mutex::new(shared)))
+        ReplayBuffer(Arc::new(Mutex::new(state)))
     }
 
     /// The body from its beginning, for the next attempt. `None` if the beginning has not been
-    /// kept.
+    /// buffered.
     #[must_use]
     pub(crate) fn next_attempt(&self) -> Option<ReplayBody<B>> {
-        let mut shared = self.0.lock();
-        if !shared.replayable {
+        let mut state = self.0.lock();
+        if !state.is_replayable {
             return None;
         }
 
-        shared.attempt += 1;
+        state.current_attempt += 1;
         Some(ReplayBody {
-            shared: Arc::clone(&self.0),
-            attempt: shared.attempt,
+            state: Arc::clone(&self.0),
+            attempt: state.current_attempt,
             next_frame: 0,
         })
     }
@@ -127,17 +127,17 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
     /// Whether there can be another attempt.
     #[must_use]
     pub(crate) fn is_replayable(&self) -> bool {
-        self.0.lock().replayable
+        self.0.lock().is_replayable
     }
 
     /// How much of the body has been read.
     #[must_use]
     pub(crate) fn progress(&self) -> UploadProgress {
-        let shared = self.0.lock();
-        if shared.progress == UploadProgress::Pending && shared.source.is_end_stream() {
+        let state = self.0.lock();
+        if state.progress == UploadProgress::Pending && state.source.is_end_stream() {
             return UploadProgress::Complete;
         }
-        shared.progress
+        state.progress
     }
 
     /// Whether the client uses HTTP/2.
@@ -154,27 +154,28 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
         future: F,
     ) -> Option<F::Output> {
         let mut future = pin!(future);
-        let mut since = Instant::now();
+        let mut idle_since = Instant::now();
         loop {
-            if let Ok(output) = timeout_at(since + limit, &mut future).await {
+            if let Ok(output) = timeout_at(idle_since + limit, &mut future).await {
                 return Some(output);
             }
-            since = self
+            // Give up unless a part of the body has arrived in the meantime.
+            idle_since = self
                 .0
                 .lock()
                 .last_read_at
-                .filter(|received| *received > since)?;
+                .filter(|received| *received > idle_since)?;
         }
     }
 
-    /// Declares that there will be no further attempt. The kept parts are freed once the current
-    /// attempt has read them.
-    pub(crate) fn commit(&self) {
-        let mut shared = self.0.lock();
-        shared.replayable = false;
-        // Without another reference, no attempt can still need the kept frames.
+    /// Declares that there will be no further attempt. The buffered parts are freed once the
+    /// current attempt has read them.
+    pub(crate) fn rule_out_retries(&self) {
+        let mut state = self.0.lock();
+        state.is_replayable = false;
+        // Without another reference, no attempt can still need the buffered frames.
         if Arc::strong_count(&self.0) == 1 {
-            shared.clear_frames();
+            state.clear_frames();
         }
     }
 }
@@ -183,7 +184,7 @@ impl<B> ReplayBody<B> {
     /// The length of the whole body in bytes, if the client has announced it.
     #[must_use]
     pub(crate) fn length(&self) -> Option<u64> {
-        self.shared.lock().length
+        self.state.lock().length
     }
 }
 
@@ -191,46 +192,46 @@ impl<B> Drop for ReplayBody<B> {
     fn drop(&mut self) {
         // Free the frames when the last attempt ends, because the shared state lives as long as the
         // response, which can be much longer.
-        let mut shared = self.shared.lock();
-        if !shared.replayable && shared.attempt == self.attempt {
-            shared.clear_frames();
+        let mut state = self.state.lock();
+        if !state.is_replayable && state.current_attempt == self.attempt {
+            state.clear_frames();
         }
     }
 }
 
 impl<B> ReplayState<B> {
     /// Keeps a frame that the current attempt has just read from the source.
-    fn keep_frame(&mut self, frame: &Frame<Bytes>) {
+    fn buffer_frame(&mut self, frame: &Frame<Bytes>) {
         match (
             frame.data_ref(),
             frame.trailers_ref(),
-            self.kept_frames.last_mut(),
+            self.buffered_frames.last_mut(),
         ) {
-            (Some(data), _, Some(last)) if data.len() < SHARED_BYTES_MIN => match last {
-                KeptFrame::Copied(copied) => copied.extend_from_slice(data),
+            (Some(data), _, Some(last)) if data.len() < ZERO_COPY_BYTES_MIN => match last {
+                BufferedFrame::Coalesced(coalesced) => coalesced.extend_from_slice(data),
                 _ => self
-                    .kept_frames
-                    .push(KeptFrame::Copied(BytesMut::from(&data[..]))),
+                    .buffered_frames
+                    .push(BufferedFrame::Coalesced(BytesMut::from(&data[..]))),
             },
-            (Some(data), ..) => self.kept_frames.push(KeptFrame::Data(data.clone())),
-            (None, Some(trailers), _) => {
-                self.kept_frames.push(KeptFrame::Trailers(trailers.clone()))
-            }
+            (Some(data), ..) => self.buffered_frames.push(BufferedFrame::Data(data.clone())),
+            (None, Some(trailers), _) => self
+                .buffered_frames
+                .push(BufferedFrame::Trailers(trailers.clone())),
             (None, None, _) => return,
         }
 
         let bytes = frame.data_ref().map_or(0, Bytes::len);
-        self.kept_bytes += bytes;
-        let total_kept_bytes = KEPT_BYTES.fetch_add(bytes, Relaxed) + bytes;
-        if self.kept_bytes > REPLAY_BYTES_MAX || total_kept_bytes > KEPT_BYTES_MAX {
-            self.replayable = false;
+        self.buffered_bytes += bytes;
+        let total_buffered_bytes = TOTAL_BUFFERED_BYTES.fetch_add(bytes, Relaxed) + bytes;
+        if self.buffered_bytes > REPLAY_BYTES_MAX || total_buffered_bytes > KEPT_BYTES_MAX {
+            self.is_replayable = false;
             self.clear_frames();
         }
     }
 
     fn clear_frames(&mut self) {
-        self.kept_frames = Vec::new();
-        KEPT_BYTES.fetch_sub(std::mem::take(&mut self.kept_bytes), Relaxed);
+        self.buffered_frames = Vec::new();
+        TOTAL_BUFFERED_BYTES.fetch_sub(std::mem::take(&mut self.buffered_bytes), Relaxed);
     }
 }
 
@@ -253,53 +254,53 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
-        let mut shared = this.shared.lock();
-        if shared.attempt != this.attempt {
+        let mut state = this.state.lock();
+        if state.current_attempt != this.attempt {
             return Poll::Ready(Some(Err(
                 "the request was retried on another backend".into()
             )));
         }
 
         // Replay what earlier attempts have read.
-        if let Some(kept) = shared.kept_frames.get(this.next_frame) {
+        if let Some(buffered) = state.buffered_frames.get(this.next_frame) {
             this.next_frame += 1;
-            return Poll::Ready(Some(Ok(match kept.clone() {
-                KeptFrame::Data(data) => Frame::data(data),
-                KeptFrame::Copied(data) => Frame::data(data.freeze()),
-                KeptFrame::Trailers(trailers) => Frame::trailers(trailers),
+            return Poll::Ready(Some(Ok(match buffered.clone() {
+                BufferedFrame::Data(data) => Frame::data(data),
+                BufferedFrame::Coalesced(data) => Frame::data(data.freeze()),
+                BufferedFrame::Trailers(trailers) => Frame::trailers(trailers),
             })));
         }
-        // This is the last attempt, and it has now sent all kept frames.
-        if !shared.replayable && !shared.kept_frames.is_empty() {
-            shared.clear_frames();
+        // This is the last attempt, and it has now sent all buffered frames.
+        if !state.is_replayable && !state.buffered_frames.is_empty() {
+            state.clear_frames();
             this.next_frame = 0;
         }
 
         // Continue with the rest of the client's body.
-        let polled = Pin::new(&mut shared.source).poll_frame(cx);
+        let polled = Pin::new(&mut state.source).poll_frame(cx);
         match polled {
             Poll::Ready(Some(Ok(frame))) => {
-                shared.last_read_at = Some(Instant::now());
+                state.last_read_at = Some(Instant::now());
                 if frame.is_trailers() {
-                    shared.progress = UploadProgress::Complete;
+                    state.progress = UploadProgress::Complete;
                 }
-                if shared.replayable {
-                    shared.keep_frame(&frame);
-                    this.next_frame = shared.kept_frames.len();
+                if state.is_replayable {
+                    state.buffer_frame(&frame);
+                    this.next_frame = state.buffered_frames.len();
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
             Poll::Ready(Some(Err(error))) => {
-                shared.progress = UploadProgress::Aborted;
+                state.progress = UploadProgress::Aborted;
                 Poll::Ready(Some(Err(error.into())))
             }
             // hyper reports a reset with the code NO_ERROR like the end of the body.
-            Poll::Ready(None) if shared.is_http2 && !shared.source.is_end_stream() => {
-                shared.progress = UploadProgress::Aborted;
+            Poll::Ready(None) if state.is_http2 && !state.source.is_end_stream() => {
+                state.progress = UploadProgress::Aborted;
                 Poll::Ready(Some(Err("the client has reset the stream".into())))
             }
             Poll::Ready(None) => {
-                shared.progress = UploadProgress::Complete;
+                state.progress = UploadProgress::Complete;
                 Poll::Ready(None)
             }
             Poll::Pending => Poll::Pending,
@@ -307,8 +308,8 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        let shared = self.shared.lock();
-        self.next_frame >= shared.kept_frames.len() && shared.source.is_end_stream()
+        let state = self.state.lock();
+        self.next_frame >= state.buffered_frames.len() && state.source.is_end_stream()
     }
 }
 
@@ -369,7 +370,7 @@ mod tests {
         let all: Vec<u8> = (0..200).collect();
         assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
         // The first part is shared, and all others are joined.
-        assert_eq!(replay.0.lock().kept_frames.len(), 2);
+        assert_eq!(replay.0.lock().buffered_frames.len(), 2);
         assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
     }
 
@@ -378,12 +379,12 @@ mod tests {
         let replay = replay_buffer(&[REPLAY_BYTES_MAX, 1, 7]);
         let mut first = replay.next_attempt().unwrap();
         first.frame().await.unwrap().unwrap();
-        assert!(replay.0.lock().replayable);
+        assert!(replay.0.lock().is_replayable);
 
         first.frame().await.unwrap().unwrap();
         assert!(replay.next_attempt().is_none());
         assert_eq!(read_to_end(first).await, [2; 7]);
-        assert!(replay.0.lock().kept_frames.is_empty());
+        assert!(replay.0.lock().buffered_frames.is_empty());
     }
 
     #[tokio::test]
@@ -392,10 +393,10 @@ mod tests {
         let mut first = replay.next_attempt().unwrap();
         first.frame().await.unwrap().unwrap();
 
-        replay.commit();
+        replay.rule_out_retries();
         assert!(replay.next_attempt().is_none());
         first.frame().await.unwrap().unwrap();
-        assert!(replay.0.lock().kept_frames.is_empty());
+        assert!(replay.0.lock().buffered_frames.is_empty());
         assert!(first.frame().await.is_none());
     }
 
@@ -404,7 +405,7 @@ mod tests {
         let replay = replay_buffer(&[1, 1, 1]);
         read_to_end(replay.next_attempt().unwrap()).await;
         let second = replay.next_attempt().unwrap();
-        replay.commit();
+        replay.rule_out_retries();
         assert_eq!(read_to_end(second).await, [0, 1, 2]);
     }
 }

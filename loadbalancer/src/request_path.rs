@@ -3,10 +3,10 @@
 //!
 //! Dot segments are always resolved (RFC 3986, 5.2.4). Servers differ about the rest: some take
 //! `%2F` or a backslash for a slash, drop `;parameters` or merge slashes, and others have IDs that
-//! contain all of these. So a path is left alone if its route is the same in every reading.
+//! contain all of these. So a path is left alone if its route is the same in every interpretation.
 //!
 //! Decoding everything would break IDs with `%2F`, and routing by the decoded path while forwarding
-//! the original would let the two disagree. URL libraries implement only one reading.
+//! the original would let the two disagree. URL libraries implement only one interpretation.
 
 use std::borrow::Cow;
 
@@ -16,15 +16,15 @@ use percent_encoding::percent_decode_str;
 /// steps.
 const SERVER_TRANSFORMS: [fn(&str) -> String; 9] = [
     // The URL parsers of Node.js and browsers.
-    without_backslashes,
+    with_backslashes_as_slashes,
     without_host,
     // Tomcat and Jetty.
-    without_parameters,
+    without_semicolon_parameters,
     without_dot_segments,
     // nginx, Go, WSGI and ASGI servers; then file systems, and servers behind those.
     percent_decode,
-    without_backslashes,
-    without_parameters,
+    with_backslashes_as_slashes,
+    without_semicolon_parameters,
     with_merged_slashes,
     without_dot_segments,
 ];
@@ -32,7 +32,7 @@ const SERVER_TRANSFORMS: [fn(&str) -> String; 9] = [
 /// that servers differ about.
 const INTERPRETATIONS_MAX: usize = 32;
 
-/// The route of a path depends on who reads it.
+/// Servers could interpret a path as belonging to different routes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AmbiguousPath;
 
@@ -72,7 +72,9 @@ pub(crate) fn normalize<R: PartialEq>(
 fn is_canonical(path: &str) -> bool {
     let bytes = path.as_bytes();
     bytes.iter().enumerate().all(|(index, byte)| match byte {
+        // An empty segment, or one that may be a dot segment.
         b'/' => !matches!(bytes.get(index + 1), Some(b'/' | b'.')),
+        // An escape that decodes to a character of a route, or to a separator.
         b'%' => !decode_escape(&bytes[index..])
             .is_some_and(|byte| is_unreserved(byte) || b"/\\;".contains(&byte)),
         b'\\' | b';' => false,
@@ -80,7 +82,8 @@ fn is_canonical(path: &str) -> bool {
     })
 }
 
-/// What servers can make of the path. `None` if there are too many possibilities.
+/// The results of applying every subset of [`SERVER_TRANSFORMS`] to the path. `None` if there are
+/// more than [`INTERPRETATIONS_MAX`].
 fn interpretations(path: &str) -> Option<Vec<String>> {
     let mut paths = vec![path.to_owned()];
     for transform in SERVER_TRANSFORMS {
@@ -118,7 +121,7 @@ pub(crate) fn without_dot_segments(path: &str) -> String {
     resolved
 }
 
-fn without_backslashes(path: &str) -> String {
+fn with_backslashes_as_slashes(path: &str) -> String {
     path.replace('\\', "/")
 }
 
@@ -131,7 +134,7 @@ fn without_host(path: &str) -> String {
     format!("/{}", after_host.map_or("", |(_, rest)| rest))
 }
 
-fn without_parameters(path: &str) -> String {
+fn without_semicolon_parameters(path: &str) -> String {
     let names = path
         .split('/')
         .map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name));
@@ -291,13 +294,13 @@ mod tests {
             path in r"/((a|b|x|%61|é|%20|\.|\.\.|\.\.|%2e%2E|)(/|/|/|/|%2f|\\|%5C|;|;x/|%3b|)){0,7}",
             has_backslashes: bool,
             has_parameters: bool,
-            merges: bool,
+            merges_slashes: bool,
         ) {
-            if let Ok(normal) = normalize(&path, route) {
+            if let Ok(normalized) = normalize(&path, route) {
                 let separators: &[char] = if has_backslashes { &['/', '\\'] } else { &['/'] };
-                let served = resolve_like_server(&normal, separators, has_parameters, merges);
-                prop_assert_eq!(route(&served), route(&normal), "{} is served as {}", normal, served);
-                prop_assert_eq!(normalize(&normal, route), Ok(Cow::Borrowed(&*normal)));
+                let served = resolve_like_server(&normalized, separators, has_parameters, merges_slashes);
+                prop_assert_eq!(route(&served), route(&normalized), "{} is served as {}", normalized, served);
+                prop_assert_eq!(normalize(&normalized, route), Ok(Cow::Borrowed(&*normalized)));
             }
         }
     }

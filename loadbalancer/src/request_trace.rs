@@ -29,6 +29,7 @@ impl RequestTrace {
         if span.is_recorded() {
             span.set("client.address", client.ip.to_canonical());
             span.set("quorate.request_id", &id);
+            // This sets `traceparent`.
             span.context().write(headers);
         }
 
@@ -46,6 +47,7 @@ impl RequestTrace {
     /// Ends the span, and tells the client the ID, which users can quote when they report a
     /// problem.
     pub(crate) fn finish<B>(mut self, response: &mut Response<B>) {
+        // The span records the status here, and ends when it is dropped.
         self.span.answered(response.status());
         response.headers_mut().insert(REQUEST_ID, self.id);
     }
@@ -54,16 +56,16 @@ impl RequestTrace {
 /// Takes the ID off the list in `Connection`, with which a client could have it removed on the way
 /// to the backend.
 fn remove_id_from_connection_header(headers: &mut HeaderMap) {
-    let http::header::Entry::Occupied(mut lists) = headers.entry(CONNECTION) else {
+    let http::header::Entry::Occupied(mut values) = headers.entry(CONNECTION) else {
         return;
     };
 
     let is_request_id = |name: &&[u8]| name.trim_ascii().eq_ignore_ascii_case(b"x-request-id");
-    for list in lists.iter_mut() {
-        let names = list.as_bytes().split(|byte| *byte == b',');
+    for value in values.iter_mut() {
+        let names = value.as_bytes().split(|byte| *byte == b',');
         if names.clone().any(|name| is_request_id(&name)) {
             let others: Vec<_> = names.filter(|name| !is_request_id(name)).collect();
-            *list = HeaderValue::from_bytes(others.join(&b',').trim_ascii())
+            *value = HeaderValue::from_bytes(others.join(&b',').trim_ascii())
                 .expect("parts of a header");
         }
     }

@@ -1,4 +1,5 @@
-//! Writes that their service has declared safe to send twice, such as a form with a unique ticket.
+//! Writes that their service has declared safe to send twice, such as a form with an idempotency
+//! key.
 //!
 //! The declaration is the query parameter `quorate-resend=NAME`, because a form cannot set headers.
 //! If an earlier attempt may have been executed, the balancer adds the marker `NAME=1` to the
@@ -22,7 +23,7 @@ const FORM_BYTES_MAX: usize = 16 << 10;
 const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the request is declared safe to send twice.
-pub(crate) fn is_allowed(uri: &Uri) -> bool {
+pub(crate) fn is_declared_safe(uri: &Uri) -> bool {
     marker_name(uri).is_some()
 }
 
@@ -48,7 +49,7 @@ pub(crate) fn add_marker(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// A form that no backend has answered, and that the visitor can send again from the error page.
+/// A form that no backend has answered, and that the user can send again from the error page.
 #[derive(Debug)]
 pub(crate) struct SavedForm {
     pub query: String,
@@ -69,7 +70,7 @@ impl SavedForm {
         // A form from another site is not saved: if the error page sent it again, it would appear
         // to come from this site.
         let is_cross_site = kv_proto::origin::is_another(&request.uri, &request.headers);
-        if !is_form || is_cross_site || !is_allowed(&request.uri) {
+        if !is_form || is_cross_site || !is_declared_safe(&request.uri) {
             return None;
         }
 
@@ -88,18 +89,18 @@ impl SavedForm {
     }
 }
 
-/// `None` if a field has no `=` or is not UTF-8, because the error page would then send other
-/// bytes.
+/// The names and values in a form's body. `None` if a field has no `=` or is not UTF-8, because
+/// the error page would then send different bytes.
 fn parse_fields(body: &str) -> Option<Vec<(String, String)>> {
     let mut fields = Vec::new();
     for field in body.split_terminator('&') {
         let (name, value) = field.split_once('=')?;
-        fields.push((decode(name)?, decode(value)?));
+        fields.push((decode_form_component(name)?, decode_form_component(value)?));
     }
     Some(fields)
 }
 
-fn decode(text: &str) -> Option<String> {
+fn decode_form_component(text: &str) -> Option<String> {
     let text = text.replace('+', " ");
     Some(percent_decode_str(&text).decode_utf8().ok()?.into_owned())
 }

@@ -1,4 +1,5 @@
-//! Round-robin counters, which decide the backend that a request tries first.
+//! Round-robin counters, which decide the backend that a request tries first. Each counter is a
+//! *rotation*, and the number that it gives to a request is that request's *turn*.
 //!
 //! Clients repeat sequences of requests: a form and the page that it redirects to, a page and its
 //! pictures, a write and a read. In a single rotation, a sequence whose length is a multiple of the
@@ -6,9 +7,9 @@
 //! requests share a rotation:
 //!
 //! - Writes, and the pages that browsers navigate to, have a rotation for each method and path.
-//! - A new path begins with the next turn of its pattern, in which segments with digits count as
-//!   IDs: `/orders/7/pay` follows `/orders/6/pay`. A new pattern begins with the next turn among
-//!   new patterns. Paths that are used only once are thus distributed too.
+//! - A new path continues the rotation of its pattern, in which segments with digits count as IDs:
+//!   `/orders/7/pay` follows `/orders/6/pay`. New patterns share a rotation for their first
+//!   request. Paths that are used only once are thus distributed too.
 //! - Other reads, and requests for storage nodes, are most of the traffic. They only increment a
 //!   counter.
 
@@ -26,7 +27,7 @@ use crate::backend::Kind;
 use crate::headers::accepts_html;
 
 /// Maximum number of paths and patterns in a [`PathRotations`], which then takes about 4 KiB.
-/// Clients choose the paths, so a full one starts over. At worst, that gives a backend two turns of
+/// Clients choose the paths, so a full one is cleared. At worst, that gives a backend two turns of
 /// a path in a row.
 const ROTATIONS_MAX: usize = 200;
 
@@ -38,11 +39,11 @@ pub(crate) struct RoundRobin {
     forms: PathRotations,
     writes: PathRotations,
     /// HTML that a script or a frame loads.
-    fragments: AtomicUsize,
+    html_fragments: AtomicUsize,
     reads: AtomicUsize,
     node_writes: AtomicUsize,
-    /// Lease renewals, which clients send in the background.
-    renewals: AtomicUsize,
+    /// Clients send these in the background, so they must not take the turns of writes.
+    lease_renewals: AtomicUsize,
 }
 
 impl RoundRobin {
@@ -52,14 +53,14 @@ impl RoundRobin {
         match kind {
             Kind::Node if is_read_only => self.reads.fetch_add(1, Relaxed),
             Kind::Node if request.uri.path() == Rpc::LeaseKeepAlive.path() => {
-                self.renewals.fetch_add(1, Relaxed)
+                self.lease_renewals.fetch_add(1, Relaxed)
             }
             Kind::Node => self.node_writes.fetch_add(1, Relaxed),
             Kind::Web => match (is_navigation(headers), is_read_only) {
                 (true, true) => self.pages.next_turn(request),
                 (true, false) => self.forms.next_turn(request),
                 (false, false) => self.writes.next_turn(request),
-                (false, true) if accepts_html(headers) => self.fragments.fetch_add(1, Relaxed),
+                (false, true) if accepts_html(headers) => self.html_fragments.fetch_add(1, Relaxed),
                 (false, true) => self.reads.fetch_add(1, Relaxed),
             },
         }
@@ -83,21 +84,21 @@ struct PathRotations {
     /// The last turn of each path and pattern, by its hash. Two with the same hash merely share a
     /// rotation.
     last_turns: Mutex<HashMap<u64, usize>>,
-    new_patterns: AtomicUsize,
+    new_pattern_counter: AtomicUsize,
 }
 
 impl PathRotations {
     fn next_turn(&self, request: &Parts) -> usize {
         let path = hash_method_and_path(request, [request.uri.path()]);
         if let Some(turn) = self.last_turns.lock().get_mut(&path) {
-            return advance(turn);
+            return increment_and_get(turn);
         }
 
-        let pattern = hash_pattern(request);
+        let pattern = hash_request_pattern(request);
         let mut last_turns = self.last_turns.lock();
         let turn = match last_turns.get_mut(&pattern) {
-            Some(turn) => advance(turn),
-            None => self.new_patterns.fetch_add(1, Relaxed),
+            Some(turn) => increment_and_get(turn),
+            None => self.new_pattern_counter.fetch_add(1, Relaxed),
         };
 
         // Two entries are added: the pattern and the path.
@@ -109,13 +110,13 @@ impl PathRotations {
     }
 }
 
-fn advance(turn: &mut usize) -> usize {
+fn increment_and_get(turn: &mut usize) -> usize {
     *turn = turn.wrapping_add(1);
     *turn
 }
 
 /// Hashes the method and the path of a request, without the segments that contain digits.
-pub(crate) fn hash_pattern(request: &Parts) -> u64 {
+pub(crate) fn hash_request_pattern(request: &Parts) -> u64 {
     let segments = request.uri.path().split('/').map(|segment| {
         let is_id = segment.bytes().any(|byte| byte.is_ascii_digit());
         if is_id { None } else { Some(segment) }
@@ -146,15 +147,16 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn web_turn(turns: &RoundRobin, method: &str, path: &str, destination: &str) -> usize {
-        turns.next_turn(
+    fn web_turn(round_robin: &RoundRobin, method: &str, path: &str, destination: &str) -> usize {
+        round_robin.next_turn(
             Kind::Web,
             &request(method, path, destination),
             method == "GET",
         )
     }
 
-    /// `#` stands for a number that differs in each round.
+    /// The method, path and `Sec-Fetch-Dest` of each step. `#` stands for a number that differs in
+    /// each round.
     const STEPS: [(&str, &str, &str); 12] = [
         ("GET", "/names", "document"),
         ("POST", "/names", "document"),
@@ -175,19 +177,20 @@ mod tests {
         #[test]
         fn each_step_of_a_sequence_gets_consecutive_turns(
             steps in prop::sample::subsequence(STEPS.to_vec(), 1..=STEPS.len()).prop_shuffle(),
-            frames in 0..4,
+            iframes_per_step in 0..4,
         ) {
-            let turns = RoundRobin::default();
-            let mut first = HashMap::new();
+            let round_robin = RoundRobin::default();
+            let mut first_turns = HashMap::new();
 
             for round in 0..8 {
                 for step @ (method, path, destination) in &steps {
                     let path = path.replace('#', &round.to_string());
-                    let turn = web_turn(&turns, method, &path, destination);
-                    prop_assert_eq!(turn, *first.entry(step).or_insert(turn) + round, "{:?}", step);
+                    let turn = web_turn(&round_robin, method, &path, destination);
+                    let first_turn = *first_turns.entry(step).or_insert(turn);
+                    prop_assert_eq!(turn, first_turn + round, "{:?}", step);
 
-                    for _ in 0..frames {
-                        web_turn(&turns, "GET", "/names", "iframe");
+                    for _ in 0..iframes_per_step {
+                        web_turn(&round_robin, "GET", "/names", "iframe");
                     }
                 }
             }
@@ -196,33 +199,37 @@ mod tests {
 
     #[test]
     fn paths_that_never_repeat_take_turns_in_bounded_memory() {
-        let turns = RoundRobin::default();
+        let round_robin = RoundRobin::default();
         for n in 0..5 * ROTATIONS_MAX {
             assert_eq!(
-                web_turn(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"),
+                web_turn(&round_robin, "PUT", &format!("/{}", "a".repeat(n)), "empty"),
                 n
             );
             assert_eq!(
-                web_turn(&turns, "GET", &format!("/orders/{n}"), "document"),
+                web_turn(&round_robin, "GET", &format!("/orders/{n}"), "document"),
                 n
             );
-            assert_eq!(web_turn(&turns, "POST", "/names", "document"), n);
-            assert!(turns.writes.last_turns.lock().len() <= ROTATIONS_MAX);
-            assert!(turns.pages.last_turns.lock().len() <= ROTATIONS_MAX);
+            assert_eq!(web_turn(&round_robin, "POST", "/names", "document"), n);
+            assert!(round_robin.writes.last_turns.lock().len() <= ROTATIONS_MAX);
+            assert!(round_robin.pages.last_turns.lock().len() <= ROTATIONS_MAX);
         }
     }
 
     #[test]
     fn reads_and_renewals_do_not_take_the_turns_of_writes_to_nodes() {
-        let turns = RoundRobin::default();
+        let round_robin = RoundRobin::default();
         let write = request("PUT", "/v1/kv/a", "empty");
         let read = request("GET", "/v1/kv/a", "empty");
         let renewal = request("POST", "/etcdserverpb.Lease/LeaseKeepAlive", "empty");
 
+        let (read_only, not_read_only) = (true, false);
         for n in 0..6 {
-            assert_eq!(turns.next_turn(Kind::Node, &renewal, false), n);
-            assert_eq!(turns.next_turn(Kind::Node, &write, false), n);
-            assert_eq!(turns.next_turn(Kind::Node, &read, true), n);
+            assert_eq!(
+                round_robin.next_turn(Kind::Node, &renewal, not_read_only),
+                n
+            );
+            assert_eq!(round_robin.next_turn(Kind::Node, &write, not_read_only), n);
+            assert_eq!(round_robin.next_turn(Kind::Node, &read, read_only), n);
         }
     }
 }

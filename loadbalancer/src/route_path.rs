@@ -32,7 +32,7 @@ impl Path {
         self.strip_route_prefix(path).is_some()
     }
 
-    /// What follows in the path of a request; `None` if the request is not for this path.
+    /// The rest of a request's `path` after this prefix. `None` if this prefix does not cover it.
     #[must_use]
     pub(crate) fn strip_route_prefix<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest = path.strip_prefix(&*self.0)?;
@@ -77,11 +77,12 @@ impl Borrow<str> for Path {
     }
 }
 
-/// Everything that could be a [`Path`] that covers a request, longest first.
-pub(crate) fn covering_prefixes(request: &str) -> impl Iterator<Item = &str> {
-    let ends = (0..=request.len().min(PATH_BYTES_MAX)).rev();
-    ends.filter(|end| matches!(request.as_bytes().get(*end), None | Some(b'/')))
-        .map(|end| &request[..end])
+/// The prefixes of a request's path that end at a segment boundary, longest first: for `/a/b`, they
+/// are `/a/b`, `/a` and the empty root. Only these can be a [`Path`] that covers the request.
+pub(crate) fn covering_prefixes(request_path: &str) -> impl Iterator<Item = &str> {
+    let ends = (0..=request_path.len().min(PATH_BYTES_MAX)).rev();
+    ends.filter(|end| matches!(request_path.as_bytes().get(*end), None | Some(b'/')))
+        .map(|end| &request_path[..end])
 }
 
 /// The keys of a map that are below a path.

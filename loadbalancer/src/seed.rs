@@ -4,7 +4,7 @@ use std::fmt;
 
 use kv_tls::address::{Address, AddressError};
 
-/// A host name or address, and a port.
+/// A host name or address, and a port. It is resolved to find one or more backends.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Seed {
     /// Name or address; an IPv6 address without brackets.

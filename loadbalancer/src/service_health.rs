@@ -1,9 +1,9 @@
 //! `GET /v1/balancer/health` on the port of the store: the states of the announced instances, for
-//! the console's page Services. A node cannot tell them, because it never connects to an address
+//! the console's Services page. A node cannot report them, because it never connects to an address
 //! that a client has announced.
 //!
-//! The route needs no login, so it names no service and no address. An instance is known by a tag
-//! that the page computes from its key.
+//! The route needs no login, so it names no service and no address. An instance is identified by a
+//! hash of its key, which the page computes too.
 //!
 //! An announcement is a leased key in the store with the address of one instance of a service, and
 //! the URL paths that it serves.
@@ -20,7 +20,8 @@ use crate::routes::Routes;
 
 pub(crate) const PATH: &str = "/v1/balancer/health";
 
-/// The pool and the routes of the listener for services, if there is one.
+/// Reports the health of services. It holds the default pool and the routes of the web listener, if
+/// there is one.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceHealth(OnceLock<(Arc<Pool>, Arc<Routes>)>);
 
@@ -30,20 +31,23 @@ impl ServiceHealth {
             .get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
     }
 
-    /// Responds with the states of each instance, by its tag.
+    /// Responds with the states of each instance, by the hash of its key.
     ///
     /// An instance can have several backends: one for each address of its host, and for each of its
     /// paths.
     pub(crate) fn respond(&self) -> Response<ProxyBody> {
         let mut states: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
-        if let Some((pool, routes)) = self.0.get() {
-            let pools = routes.table().into_iter().map(|route| route.pool);
-            for pool in pools.chain([Arc::clone(pool)]) {
+        if let Some((default_pool, routes)) = self.0.get() {
+            let pools = routes
+                .routes_longest_first()
+                .into_iter()
+                .map(|route| route.pool);
+            for pool in pools.chain([Arc::clone(default_pool)]) {
                 for backend in pool.backends().iter() {
                     if let Some(key) = backend.announcement() {
                         let (state, _since) = backend.state();
                         states
-                            .entry(instance_tag(&key))
+                            .entry(hash_announcement_key(&key))
                             .or_default()
                             .insert(state.as_str());
                     }
@@ -58,7 +62,7 @@ impl ServiceHealth {
 
 /// The FNV-1a hash of an announcement's key. The console computes it too, and browsers offer their
 /// own hash functions only over HTTPS.
-fn instance_tag(key: &[u8]) -> u32 {
+fn hash_announcement_key(key: &[u8]) -> u32 {
     const OFFSET_BASIS: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;
 

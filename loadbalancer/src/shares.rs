@@ -19,8 +19,10 @@ pub(crate) struct ShareGuard {
 }
 
 impl ClientShares {
-    /// Counts a request; `None` if its client already has `free_slots` or more in flight. This is
-    /// the rule of [`kv_serve`] for a whole listener: a client gets at most half of what was free.
+    /// Counts a request; `None` if its client already has `free_slots` or more in flight.
+    ///
+    /// Each request also takes a free slot, so a client stops at half of the slots that other
+    /// clients are not using. [`kv_serve`] applies the same rule to a whole listener.
     pub(crate) fn try_acquire(&self, address: IpAddr, free_slots: usize) -> Option<ShareGuard> {
         // All addresses of an IPv6 /64 network count as one client.
         let client = kv_serve::client_of(address);

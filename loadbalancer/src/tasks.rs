@@ -40,7 +40,7 @@ pub(crate) struct DiscoveryTasks {
     pub resolver: Arc<dyn Resolve>,
     pub tracker: TaskTracker,
     /// Set when the discovery of storage nodes begins, which must be before that of services.
-    nodes: OnceLock<StorageNodes>,
+    storage_nodes: OnceLock<StorageNodes>,
 }
 
 /// What the pools of one listener share.
@@ -60,7 +60,7 @@ impl DiscoveryTasks {
             listen_addrs,
             resolver,
             tracker: TaskTracker::new(),
-            nodes: OnceLock::new(),
+            storage_nodes: OnceLock::new(),
         }
     }
 
@@ -121,10 +121,11 @@ impl DiscoveryTasks {
         // A program that embeds the balancer can keep announcements in another store than the one
         // it serves.
         let mut seeds = self.settings.nodes.iter().flat_map(|nodes| &nodes.seeds);
-        let is_served = seeds.any(|seed| has_endpoint(&store, &seed.host, seed.port));
+        let is_store_served_by_balancer =
+            seeds.any(|seed| has_endpoint(&store, &seed.host, seed.port));
 
-        let nodes = if is_served {
-            self.nodes.get().cloned()
+        let nodes = if is_store_served_by_balancer {
+            self.storage_nodes.get().cloned()
         } else {
             None
         };
@@ -136,7 +137,8 @@ impl DiscoveryTasks {
         Box::new(move |stop| {
             let pool = Arc::new(Pool::for_service(self.settings.route_in_flight_max));
             let (sender, receiver) = watch::channel(Announcements::new());
-            self.spawn_pool_tasks(&pool, Vec::new(), receiver, &context, &stop);
+            let seeds = Vec::new();
+            self.spawn_pool_tasks(&pool, seeds, receiver, &context, &stop);
             (pool, sender)
         })
     }
@@ -166,7 +168,7 @@ impl DiscoveryTasks {
 
         let discovery = Discovery::new(config, Arc::clone(pool), Arc::clone(&self.resolver));
         if pool.kind == Kind::Node {
-            self.nodes.get_or_init(|| StorageNodes {
+            self.storage_nodes.get_or_init(|| StorageNodes {
                 pool: Arc::clone(pool),
                 cluster: discovery.cluster(),
             });
@@ -174,11 +176,12 @@ impl DiscoveryTasks {
 
         self.tracker.spawn(discovery.run(stop.clone()));
         self.tracker
-            .spawn(sample_rates(Arc::clone(pool), stop.clone()));
+            .spawn(sample_request_rates(Arc::clone(pool), stop.clone()));
     }
 }
 
-async fn sample_rates(pool: Arc<Pool>, stop: CancellationToken) {
+/// Records the number of requests to each backend once a second, for the charts on the stats page.
+async fn sample_request_rates(pool: Arc<Pool>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         tokio::select! {
@@ -190,7 +193,7 @@ async fn sample_rates(pool: Arc<Pool>, stop: CancellationToken) {
             backend
                 .history
                 .lock()
-                .sample(backend.counters.requests.load(Relaxed));
+                .record_total(backend.counters.requests.load(Relaxed));
         }
     }
 }

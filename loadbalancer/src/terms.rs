@@ -1,10 +1,10 @@
-//! Tells the served cluster, to which the balancer sends requests, from a *copy*: a separate
-//! cluster that has the same cluster and member IDs. No I/O.
+//! Distinguishes the served cluster, to which the balancer sends requests, from a *copy*: a
+//! separate cluster that has the same cluster and member IDs. This module does no I/O.
 //!
-//! Each leader draws an ID for its term, which nodes report in their health checks. A successful
-//! check includes a linearizable read, and a cluster never serves such a read in an earlier term
-//! again. Two terms that serve at the same time therefore belong to two clusters. Different IDs
-//! alone prove nothing, because an election or a restore may lie between two checks.
+//! Each leader picks a random ID for its term, which nodes report in their health checks. A
+//! successful check includes a linearizable read, and a cluster never serves such a read in an
+//! earlier term again. Two terms that serve at the same time therefore belong to two clusters.
+//! Different IDs alone prove nothing, because an election or a restore may lie between two checks.
 //!
 //! Nodes are compared with the healthy node that has been served for the longest time. Nodes that
 //! report no term, such as etcd and releases up to 0.1.4, are not compared.
@@ -32,16 +32,17 @@ enum ClusterMembership {
 struct ObservedTerm {
     id: u64,
     /// When the first successful check in this term ended.
-    first_response: Instant,
+    first_check_ended_at: Instant,
     /// When the latest successful check in this term began.
-    last_request: Instant,
+    last_check_began_at: Instant,
 }
 
 impl ObservedTerm {
     /// Whether each term served a check that began after the other term had answered one. Then
     /// neither can have ended before the other began.
     fn overlaps(&self, other: &ObservedTerm) -> bool {
-        self.last_request > other.first_response && other.last_request > self.first_response
+        self.last_check_began_at > other.first_check_ended_at
+            && other.last_check_began_at > self.first_check_ended_at
     }
 }
 
@@ -67,8 +68,9 @@ impl NodeState {
                 let same_term = self.term.filter(|term| term.id == id);
                 Some(ObservedTerm {
                     id,
-                    first_response: same_term.map_or(check.finished_at, |term| term.first_response),
-                    last_request: check.finished_at - check.latency,
+                    first_check_ended_at: same_term
+                        .map_or(check.finished_at, |term| term.first_check_ended_at),
+                    last_check_began_at: check.finished_at - check.latency,
                 })
             }
             _ => None,
@@ -83,9 +85,14 @@ pub(crate) struct TermTracker {
 }
 
 impl TermTracker {
-    /// Records a health check, and judges the node if it has passed. `has_other_members` is true if
-    /// the node's member list has no member in common with that of the served cluster.
-    pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
+    /// Records a health check, and classifies the node if it has passed. `has_disjoint_members` is
+    /// true if the node's member list has no member in common with that of the served cluster.
+    pub(crate) fn record(
+        &mut self,
+        addr: SocketAddr,
+        check: &LastCheck,
+        has_disjoint_members: bool,
+    ) {
         // A healthy node that reports no term cannot be compared.
         if check.passed && check.term_id.is_none() {
             return self.remove(addr);
@@ -94,7 +101,7 @@ impl TermTracker {
         let node = self.nodes.entry(addr).or_default();
         node.record(check);
         // The node has left the served cluster, so others must not be compared with it.
-        if has_other_members && node.membership == ClusterMembership::Served {
+        if has_disjoint_members && node.membership == ClusterMembership::Served {
             node.membership = ClusterMembership::Undecided;
             node.served_since = None;
         }
@@ -106,18 +113,18 @@ impl TermTracker {
             // An election may explain the other term. Later checks will tell.
             Some(_) => return,
             // In the remaining cases, there is no healthy served node to compare with.
-            None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => {
+            None if self.has_served_node() && self.shares_term_with_copy(addr, term.id) => {
                 ClusterMembership::Copy
             }
             // A different member list does not prove that the node belongs to a copy.
             // `ClusterSelector` excludes such a node, and decides whether its cluster takes over.
-            None if has_other_members => ClusterMembership::Undecided,
+            None if has_disjoint_members => ClusterMembership::Undecided,
             None => ClusterMembership::Served,
         };
-        if membership == ClusterMembership::Served
+        let is_switch_to_copy = membership == ClusterMembership::Served
             && self.is_in_other_cluster(addr)
-            && !self.has_served_node()
-        {
+            && !self.has_served_node();
+        if is_switch_to_copy {
             tracing::warn!(backend = %addr, "switching to a cluster with the same id and another history");
         }
 
@@ -173,9 +180,10 @@ impl TermTracker {
             .any(|node| node.membership == ClusterMembership::Served)
     }
 
-    /// Whether a node belongs to a proven copy, or follows the leader of one. False for a served
-    /// node: if it follows that leader, it has been moved there on purpose.
-    fn belongs_to_copy(&self, addr: SocketAddr, term_id: u64) -> bool {
+    /// Whether a node reports the same term as a node of a proven copy, which may be the node
+    /// itself. False for a served node: if it follows the copy's leader, an operator has moved it
+    /// there.
+    fn shares_term_with_copy(&self, addr: SocketAddr, term_id: u64) -> bool {
         let copies = self
             .nodes
             .values()
@@ -192,9 +200,18 @@ mod tests {
 
     use super::*;
 
-    /// The excluded nodes after a series of checks. `a1`: node a is ready in term 1. `a1!`: it has
-    /// no quorum. `a?`: it is ready, and reports no term. `a?!`: it is starting. `a-`: it is down,
-    /// and does not respond. `a1*`: it lists other members. `ax`: it is no backend any more.
+    /// Returns the names of the nodes that count as copies after a series of health checks, one
+    /// second apart. Each word is a node's name (`a` to `c`), followed by what happened:
+    ///
+    /// | word  | the node                                      |
+    /// | ----- | --------------------------------------------- |
+    /// | `a1`  | is ready in term 1                            |
+    /// | `a1!` | reports term 1, but has no quorum             |
+    /// | `a1*` | is ready in term 1, and lists other members   |
+    /// | `a?`  | is ready, and reports no term                 |
+    /// | `a?!` | is starting: not ready, and without a term    |
+    /// | `a-`  | does not respond                              |
+    /// | `ax`  | is removed from the backends                  |
     fn copies_after(checks: &str) -> String {
         let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
         let mut terms = TermTracker::default();
@@ -216,7 +233,8 @@ mod tests {
             if word.ends_with('x') {
                 terms.remove(node);
             } else {
-                terms.record(node, &check, word.ends_with('*'));
+                let has_disjoint_members = word.ends_with('*');
+                terms.record(node, &check, has_disjoint_members);
             }
         }
 
@@ -267,6 +285,7 @@ mod tests {
             ("the served node is removed", "ax b2", ""),
             ("the replaced cluster returns", "ax b2 a3 b2 a3", "a"),
         ] {
+            // Each scenario begins with checks that prove `b` to be a copy.
             assert_eq!(
                 copies_after(&format!("a1 b2 a1 b2 {checks}")),
                 copies,

@@ -11,10 +11,12 @@ use kv_tls::{
 
 use crate::seed::Seed;
 
+/// The names of the flags, for error messages.
 const BACKEND_FLAGS: Flags = Flags {
     cert: "--backend-cert",
     key: "--backend-key",
     ca: "--backend-cacert",
+    // Only listeners have such a flag.
     client_auth: "",
 };
 const LISTENER_FLAGS: Flags = Flags {
@@ -77,7 +79,7 @@ fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
 
 impl ClientRestrictions {
     /// Fails without a CA: no certificates are requested then, so every client would be accepted.
-    fn into_allowed(self, has_ca: bool) -> Result<Allowed, TlsError> {
+    fn into_allowed_clients(self, has_ca: bool) -> Result<Allowed, TlsError> {
         let allowed = Allowed {
             common_names: Vec::new(),
             hosts: self
@@ -91,13 +93,12 @@ impl ClientRestrictions {
             }),
         };
 
-        // A flag that restricts clients, or `None` if no such flag is set.
-        let given = match &allowed.revoked {
+        let restricting_flag = match &allowed.revoked {
             Some(file) => Some(file.flag),
             None if allowed.is_everybody() => None,
             None => Some("--client-cert-allowed-hostname"),
         };
-        match given {
+        match restricting_flag {
             Some(given) if !has_ca => Err(TlsError::Half {
                 given,
                 missing: LISTENER_FLAGS.ca,
@@ -108,7 +109,8 @@ impl ClientRestrictions {
 }
 
 impl TlsArgs {
-    /// TLS for connections to backends, if any of them can use it.
+    /// Loads the TLS settings for connections to backends. `None` if no TLS file is given for them
+    /// and no seed uses TLS.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -135,7 +137,7 @@ impl TlsArgs {
         ClientTls::load_for_proxy(files).map(Some)
     }
 
-    /// TLS for the listeners of the storage nodes and of the web apps, if enabled.
+    /// TLS for the listeners of the storage nodes and of the web apps, in that order, if enabled.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -143,7 +145,8 @@ impl TlsArgs {
         &self,
         restrictions: ClientRestrictions,
     ) -> Result<[Option<ServerTls>; 2], TlsError> {
-        let allowed = restrictions.into_allowed(self.trusted_ca_file.is_some())?;
+        let has_ca = self.trusted_ca_file.is_some();
+        let allowed = restrictions.into_allowed_clients(has_ca)?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
         // The balancer has no `--client-cert-auth`: `--trusted-ca-file` alone makes client

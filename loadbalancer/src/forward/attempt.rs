@@ -28,15 +28,14 @@ use crate::replay::{ReplayBody, ReplayBuffer, UploadProgress};
 use crate::resend;
 use crate::upstream::{ReusePolicy, UpstreamError, open_tunnel};
 
-/// What all attempts to deliver a request have in common.
-pub(crate) struct Attempt<'a> {
+/// A request from a client, with the properties that decide how it is sent and retried.
+pub(crate) struct ClientRequest<'a> {
     pub parts: Cow<'a, Parts>,
-    /// The client that sent the request.
-    pub visitor: &'a ClientInfo,
+    pub client: &'a ClientInfo,
     /// Keeps the request body for another attempt.
-    pub replay: &'a ReplayBuffer,
+    pub replay_buffer: &'a ReplayBuffer,
     /// Cancelled when the balancer stops waiting for requests that may never finish.
-    pub end_streams: &'a CancellationToken,
+    pub stream_shutdown: &'a CancellationToken,
     pub is_grpc: bool,
     pub is_websocket: bool,
     pub is_read_only: bool,
@@ -44,53 +43,55 @@ pub(crate) struct Attempt<'a> {
     pub is_idempotent: bool,
     /// Whether the request is a call to a node that can last indefinitely.
     pub is_open_ended: bool,
-    /// Whether the last backend may have executed the request on a connection that was then
-    /// replaced.
-    pub has_lost_connection: bool,
+    /// Whether the last backend may have executed the request on a connection that broke, before it
+    /// was sent to that backend again on a new one.
+    pub may_have_executed_before_reconnect: bool,
     /// Set for a call that waits while no node can serve it.
     pub hold: Option<CallHold>,
     /// The service's own timeout for the head of the response. If `None`, the balancer's applies.
-    timeout: Option<Duration>,
+    response_timeout: Option<Duration>,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> ClientRequest<'a> {
     pub(crate) fn new(
         pool: &Pool,
         parts: &'a Parts,
-        visitor: &'a ClientInfo,
-        replay: &'a ReplayBuffer,
+        client: &'a ClientInfo,
+        replay_buffer: &'a ReplayBuffer,
         format: ErrorFormat,
-        end_streams: &'a CancellationToken,
+        stream_shutdown: &'a CancellationToken,
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
-        let method = method_at(parts.uri.path());
-        let is_safe_call = parts.method == Method::POST
-            && method.is_some_and(|method| retry_rule(method).is_safe_to_repeat);
-        let is_read_only = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
-            || (is_for_node && is_safe_call && !method.is_some_and(is_open_ended));
+        let rpc = method_at(parts.uri.path());
+        let is_repeatable_rpc = parts.method == Method::POST
+            && rpc.is_some_and(|rpc| retry_rule(rpc).is_safe_to_repeat);
+        let is_read_rpc = is_for_node && is_repeatable_rpc && !rpc.is_some_and(is_open_ended);
+        let is_read_only =
+            matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS) || is_read_rpc;
         let allows_resend = if is_for_node {
-            is_safe_call
+            is_repeatable_rpc
         } else {
-            resend::is_allowed(&parts.uri)
+            // A web app opts in with a parameter in the request's query.
+            resend::is_declared_safe(&parts.uri)
         };
 
-        Attempt {
+        ClientRequest {
             parts: Cow::Borrowed(parts),
-            visitor,
-            replay,
-            end_streams,
+            client,
+            replay_buffer,
+            stream_shutdown,
             is_grpc: format == ErrorFormat::Grpc,
             // A handshake has no body, so its upload is complete from the start.
             is_websocket: headers::is_websocket_handshake(parts)
-                && replay.progress() == UploadProgress::Complete,
+                && replay_buffer.progress() == UploadProgress::Complete,
             is_read_only,
             is_idempotent: is_read_only || allows_resend,
-            is_open_ended: is_for_node && streams::is_open_ended_call(parts, method),
-            hold: method
+            is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
+            hold: rpc
                 .filter(|_| is_for_node)
-                .and_then(|method| CallHold::start(method, &parts.headers)),
-            has_lost_connection: false,
-            timeout: pool.response_timeout(),
+                .and_then(|rpc| CallHold::start(rpc, &parts.headers)),
+            may_have_executed_before_reconnect: false,
+            response_timeout: pool.response_timeout(),
         }
     }
 
@@ -111,15 +112,16 @@ impl<'a> Attempt<'a> {
     /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is
     /// frozen.
     pub(super) fn stream_interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
-        let stopping = self.end_streams.clone().cancelled_owned();
-        // A held call that does not require a leader gets a grace period. The node may only have a
-        // stalled disk, in which case it misses its checks but keeps such a watch waiting itself.
+        let stopping = self.stream_shutdown.clone().cancelled_owned();
+        // A node with a stalled disk misses its health checks, but can keep a watch open if that
+        // does not require a leader. Such a call is therefore interrupted only after a grace
+        // period.
         let frozen = if self.hold.is_some_and(|hold| !hold.policy.requires_leader) {
             backend.wait_until_frozen_beyond_grace()
         } else {
             backend.wait_until_frozen()
         };
-        // gRPC connections have pings instead.
+        // gRPC connections detect a frozen backend with pings instead.
         let ends_if_frozen = !self.is_grpc && backend.is_concurrent();
 
         Box::pin(async move {
@@ -146,13 +148,15 @@ impl<'a> Attempt<'a> {
             Protocol::Http2 => self.is_websocket,
             Protocol::Grpc => false,
         };
+        // A write avoids connections that have been idle for long, which the backend may be
+        // closing.
         let mut reuse = if self.is_read_only {
             ReusePolicy::Any
         } else {
             ReusePolicy::Recent
         };
 
-        self.has_lost_connection = false;
+        self.may_have_executed_before_reconnect = false;
         loop {
             let result = if is_http1 {
                 self.send_http1(backend, body, reuse).await
@@ -171,14 +175,14 @@ impl<'a> Attempt<'a> {
             if !is_repeatable || reuse == ReusePolicy::Never {
                 return result;
             }
-            let Some(next_body) = self.replay.next_attempt() else {
+            let Some(next_body) = self.replay_buffer.next_attempt() else {
                 return result;
             };
             body = next_body;
             reuse = ReusePolicy::Never;
 
             if matches!(result, Err(UpstreamError::Stale(_))) {
-                self.has_lost_connection = true;
+                self.may_have_executed_before_reconnect = true;
                 self.mark_as_resent();
             }
         }
@@ -187,8 +191,8 @@ impl<'a> Attempt<'a> {
     fn forwarded_request(&self, backend: &Backend, body: &ReplayBody) -> ForwardedRequest<'_> {
         ForwardedRequest {
             parts: &self.parts,
-            length: body.length(),
-            client: self.visitor,
+            body_length: body.length(),
+            client: self.client,
             backend: backend.addr,
         }
     }
@@ -211,7 +215,7 @@ impl<'a> Attempt<'a> {
 
         let (mut response, connection) = backend
             .http1
-            .send(request, self.replay, reuse, self.timeout)
+            .send(request, self.replay_buffer, reuse, self.response_timeout)
             .await?;
 
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -259,10 +263,11 @@ impl<'a> Attempt<'a> {
         if let Some(hold) = &self.hold {
             hold.add_headers(head.headers_mut());
         }
-        if backend.kind == Kind::Web && headers::is_too_large(&head) {
+        if backend.kind == Kind::Web && headers::is_too_large_for_http2(&head) {
             return Err(UpstreamError::TooLarge);
         }
 
+        // Connections with a grace period wait longer for a silent backend before they are closed.
         let pool = if self.needs_grace_period() {
             &backend.http2_with_grace
         } else {
@@ -288,9 +293,13 @@ impl<'a> Attempt<'a> {
         }
 
         let timeout = self
-            .timeout
+            .response_timeout
             .unwrap_or(backend.http2.limits.response_timeout);
-        let response = Box::pin(self.replay.with_idle_timeout(timeout, pending_response)).await;
+        let response = Box::pin(
+            self.replay_buffer
+                .with_idle_timeout(timeout, pending_response),
+        )
+        .await;
         let mut response = response.ok_or(UpstreamError::Timeout(timeout))??;
 
         headers::strip_hop_by_hop(response.headers_mut());

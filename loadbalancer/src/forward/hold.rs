@@ -19,14 +19,15 @@ use crate::pool::Pool;
 
 /// How often a held call looks for a usable node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often it tries the other nodes, which can serve before their health checks show it.
+/// How often a held call is retried while no node is usable. A node can serve again before its
+/// health checks show it.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// gRPC allows eight digits in a timeout.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
 const TOO_MANY_CONNECTIONS: &str = "too_many_connections";
 /// The errors with which a node says that it cannot serve now, although another one may.
-const UNAVAILABLE_CODES: [&str; 8] = [
+const UNAVAILABLE_ERROR_CODES: [&str; 8] = [
     "no_leader",
     "no_connection",
     "no_login",
@@ -43,7 +44,7 @@ pub(super) fn is_retryable_rejection(response: &HeaderMap) -> bool {
     let Some(error) = response.get(ERROR_HEADER) else {
         return false;
     };
-    UNAVAILABLE_CODES.iter().any(|code| error == code)
+    UNAVAILABLE_ERROR_CODES.iter().any(|code| error == code)
         && response
             .get(OUTCOME_HEADER)
             .is_some_and(|outcome| outcome == NOT_EXECUTED)
@@ -103,8 +104,8 @@ impl CallHold {
         }
     }
 
-    /// Whether the call could fail if it were interrupted, so that an unresponsive node should get
-    /// time to recover first.
+    /// Whether an unresponsive node should get time to recover before the call is interrupted. This
+    /// is the case if neither the balancer nor the client can be relied on to repeat the call.
     pub(super) fn needs_grace_period(&self) -> bool {
         // An idle watch would resume at a revision that may have been compacted.
         if self.policy.method == Some(Method::Watch) {
@@ -116,7 +117,8 @@ impl CallHold {
         });
         // The balancer repeats an interrupted read only once.
         let is_retried_by_balancer = is_unary_read && !self.has_retried;
-        !is_retried_by_balancer && !self.policy.survives_interruption()
+        let is_retried_by_client = self.policy.survives_interruption();
+        !is_retried_by_balancer && !is_retried_by_client
     }
 
     /// Whether the call is still held after a node has refused it. A client that requires a leader

@@ -1,15 +1,14 @@
 //! Decides what the outcome of an attempt says about the health of its backend.
 //!
-//! `Attempt` has the request that is being forwarded: its head in `parts`, and its body in
-//! `replay`. `Backend::record_failure` counts against a backend's health, whereas
-//! `Backend::count_error` only updates its statistics.
+//! `Backend::record_failure` counts against a backend's health, whereas `Backend::count_error` only
+//! updates its statistics.
 
 use std::fmt::Display;
 
 use h2::Reason;
 use http::StatusCode;
 
-use super::attempt::Attempt;
+use super::attempt::ClientRequest;
 use crate::backend::{Backend, Kind};
 use crate::health::FailureKind;
 use crate::pool::Pool;
@@ -21,7 +20,7 @@ use crate::upstream::UpstreamError;
 pub(super) fn record_response(
     pool: &Pool,
     backend: &Backend,
-    attempt: &Attempt<'_>,
+    request: &ClientRequest<'_>,
     status: StatusCode,
 ) {
     // 503 and 504 do not count against a backend, because they describe the cluster behind it.
@@ -32,9 +31,9 @@ pub(super) fn record_response(
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY
     );
     if is_error && backend.kind == Kind::Web {
-        record_request_failure(pool, backend, attempt, &status);
+        record_request_failure(pool, backend, request, &status);
     } else {
-        pool.failing_paths.remove(&attempt.parts);
+        pool.failing_paths.record_success(&request.parts);
         backend.record_success();
     }
 }
@@ -47,33 +46,33 @@ pub(super) fn record_response(
 pub(super) fn record_failure(
     pool: &Pool,
     backend: &Backend,
-    attempt: &Attempt<'_>,
+    request: &ClientRequest<'_>,
     failure: &UpstreamError,
 ) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
-    let is_upload_interrupted = match attempt.replay.progress() {
+    let is_upload_interrupted = match request.replay_buffer.progress() {
         UploadProgress::Aborted => true,
         // Normal for a gRPC stream: the client can send until the stream ends.
-        UploadProgress::Pending => !attempt.is_grpc,
+        UploadProgress::Pending => !request.is_grpc,
         UploadProgress::Complete => false,
     };
 
     match failure {
         UpstreamError::Connect(_) => backend.record_failure(FailureKind::Connect, failure),
-        // A graceful shutdown is not a fault.
+        // A graceful shutdown is not a fault, and neither is an interrupted or oversized request.
         UpstreamError::NotExecuted(_)
         | UpstreamError::Closing(_)
         | UpstreamError::Upload(_)
         | UpstreamError::TooLarge => {}
         _ if is_upload_interrupted => {}
-        // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
-        _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
+        // A WebSocket handshake uses HTTP/1.1, which a service with HTTP/2 need not support.
+        _ if request.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
         // A call for a lock waits for as long as another client holds it.
-        UpstreamError::Timeout(_) if attempt.is_open_ended => backend.count_error(),
+        UpstreamError::Timeout(_) if request.is_open_ended => backend.count_error(),
         UpstreamError::Timeout(_)
         | UpstreamError::Broken(_)
         | UpstreamError::Reset(Reason::INTERNAL_ERROR) => {
-            record_request_failure(pool, backend, attempt, failure);
+            record_request_failure(pool, backend, request, failure);
         }
         // Healthy backends also close idle connections (`Stale`) and reset streams. A frozen one
         // has stopped answering its health checks, so it is down already.
@@ -87,11 +86,11 @@ pub(super) fn record_failure(
 fn record_request_failure(
     pool: &Pool,
     backend: &Backend,
-    attempt: &Attempt<'_>,
+    request: &ClientRequest<'_>,
     cause: &dyn Display,
 ) {
     // A path that fails on every backend counts only once.
-    let has_path_worked_before = pool.failing_paths.insert(&attempt.parts);
+    let has_path_worked_before = pool.failing_paths.record_failure(&request.parts);
     if has_path_worked_before {
         backend.record_failure(FailureKind::Request, cause);
     } else {

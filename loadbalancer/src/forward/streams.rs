@@ -9,15 +9,15 @@ use kv_proto::internals::retry::is_open_ended;
 
 use crate::headers::EVENT_STREAM;
 
-const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+const HEALTH_WATCH_PATH: &str = "/grpc.health.v1.Health/Watch";
 
 /// Whether a call to a node can last indefinitely, over gRPC or through the JSON gateway.
-pub(super) fn is_open_ended_call(request: &Parts, method: Option<Rpc>) -> bool {
-    method.is_some_and(is_open_ended) || request.uri.path() == HEALTH_WATCH
+pub(super) fn is_open_ended_call(request: &Parts, rpc: Option<Rpc>) -> bool {
+    rpc.is_some_and(is_open_ended) || request.uri.path() == HEALTH_WATCH_PATH
 }
 
-/// Whether a response is a subscription to server-sent events. Events in response to a POST are its
-/// result, and end.
+/// Whether a response is a subscription to server-sent events. An event stream in response to a
+/// POST is not one: it carries the result of that request, and then ends.
 pub(super) fn is_subscription(request: &Parts, response: &HeaderMap) -> bool {
     request.method == Method::GET
         && response.get(CONTENT_TYPE).is_some_and(|content_type| {

@@ -2,8 +2,8 @@
 //! [`crate::forward`].
 //!
 //! `Kind::Node` is the listener in front of the storage nodes, and `Kind::Web` the one in front of
-//! web apps and other services. The *visitor* is the original client of a request, even if a
-//! trusted proxy has forwarded it.
+//! web apps and other services. The *peer* is the other end of a connection, which may be a trusted
+//! proxy, and the *client* is the original sender of a request.
 
 mod startup;
 mod target;
@@ -28,7 +28,7 @@ use crate::error_page::Advice;
 use crate::error_response::{
     ErrorFormat, ProxyError, error_page_response, error_response, event_source_error_response,
 };
-use crate::forward::{self, Attempt, deliver};
+use crate::forward::{self, ClientRequest, deliver};
 use crate::headers;
 use crate::pool::Pool;
 use crate::redirect::{redirect_to_https, redirect_to_https_host};
@@ -47,7 +47,7 @@ pub(crate) struct Proxy {
     kind: Kind,
     routes: Arc<Routes>,
     /// Only for web apps and services.
-    log: Option<Arc<AccessLog>>,
+    access_log: Option<Arc<AccessLog>>,
     /// Only for web apps and services.
     cache: Option<Cache>,
     /// Trusted proxies in front of the balancer.
@@ -55,11 +55,12 @@ pub(crate) struct Proxy {
     /// Whether clients that use plain HTTP are redirected to HTTPS.
     requires_https: bool,
     /// Marks the requests that this balancer has forwarded.
-    id: HeaderValue,
+    cdn_loop_id: HeaderValue,
     /// Only for nodes.
     service_health: Option<Arc<ServiceHealth>>,
     startup: StartupPeriod,
-    end_streams: CancellationToken,
+    /// Cancelled when the balancer stops waiting for requests that may never finish.
+    stream_shutdown: CancellationToken,
 }
 
 impl Proxy {
@@ -68,25 +69,25 @@ impl Proxy {
     pub(crate) fn new(
         kind: Kind,
         routes: Arc<Routes>,
-        log: Option<Arc<AccessLog>>,
+        access_log: Option<Arc<AccessLog>>,
         requires_https: bool,
     ) -> Self {
         let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
         Proxy {
             kind,
             routes,
-            log: log.filter(|_| kind == Kind::Web),
+            access_log: access_log.filter(|_| kind == Kind::Web),
             cache: None,
             trusted_proxies: Vec::new(),
             requires_https,
-            id: id.expect("visible characters"),
+            cdn_loop_id: id.expect("visible characters"),
             service_health: None,
             startup: StartupPeriod::start(),
-            end_streams: CancellationToken::new(),
+            stream_shutdown: CancellationToken::new(),
         }
     }
 
-    /// Turns the cache on or off. Responses of nodes are never kept.
+    /// Turns the cache on or off. Responses of nodes are never cached.
     #[must_use]
     pub(crate) fn with_cache(self, is_enabled: bool) -> Self {
         let cache = (is_enabled && self.kind == Kind::Web).then(Cache::default);
@@ -115,7 +116,7 @@ impl Proxy {
 
     /// Ends the requests that may never finish, such as watches.
     pub(crate) fn end_streams(&self) {
-        self.end_streams.cancel();
+        self.stream_shutdown.cancel();
     }
 
     /// Answers one request. Requests on the web listener get an id and a line in the access log;
@@ -125,42 +126,44 @@ impl Proxy {
         mut request: Request<Incoming>,
         peer: &ClientInfo,
     ) -> Response<LoggedBody<RecordingBody<ProxyBody>>> {
-        let client = peer.forwarded_client(request.headers(), &self.trusted_proxies);
+        let forwarded_client = peer.forwarded_client(request.headers(), &self.trusted_proxies);
         if self.kind == Kind::Node {
             // Nodes treat the last address in `X-Forwarded-For` as the client, so the chain of
             // proxies is left out. Their clients do not follow redirects, so only the direct
             // connection decides whether the request counts as secure.
-            let client = client.map(|client| ClientInfo::new(client.ip, peer.is_secure));
+            let client = forwarded_client.map(|client| ClientInfo::new(client.ip, peer.is_secure));
             return self
                 .route_request(request, client.as_ref().unwrap_or(peer))
                 .await
                 .map(LoggedBody::passthrough);
         }
 
-        let visitor = client.as_ref().unwrap_or(peer);
-        let trace = RequestTrace::start(&mut request, visitor);
-        let pending_line = self
-            .log
+        let client = forwarded_client.as_ref().unwrap_or(peer);
+        let trace = RequestTrace::start(&mut request, client);
+        let pending_log_line = self
+            .access_log
             .clone()
-            .map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, trace.id())));
+            .map(|log| Box::new(PendingLine::new(log, &request, client.ip, trace.id())));
 
         // An announced address can lead back to this balancer, possibly through another one.
         let is_loop = request
             .headers()
             .get_all(CDN_LOOP)
             .iter()
-            .any(|id| *id == self.id);
-        request.headers_mut().append(CDN_LOOP, self.id.clone());
+            .any(|id| *id == self.cdn_loop_id);
+        request
+            .headers_mut()
+            .append(CDN_LOOP, self.cdn_loop_id.clone());
         let mut response = if is_loop {
             error_response(ProxyError::Loop, self.kind, ErrorFormat::Json)
                 .map(RecordingBody::passthrough)
         } else {
-            self.route_request(request, visitor).await
+            self.route_request(request, client).await
         };
 
         trace.finish(&mut response);
-        match pending_line {
-            Some(pending_line) => pending_line.wrap_response(response),
+        match pending_log_line {
+            Some(pending_log_line) => pending_log_line.wrap_response(response),
             None => response.map(LoggedBody::passthrough),
         }
     }
@@ -168,7 +171,7 @@ impl Proxy {
     async fn route_request(
         &self,
         request: Request<Incoming>,
-        visitor: &ClientInfo,
+        client: &ClientInfo,
     ) -> Response<RecordingBody<ProxyBody>> {
         let (mut parts, body) = request.into_parts();
         let format = ErrorFormat::from_request(&parts);
@@ -178,10 +181,10 @@ impl Proxy {
             let waiting = self
                 .startup
                 .wait_for_route(&self.routes, target::routed_path(&parts.uri));
-            Box::pin(self.end_streams.run_until_cancelled(waiting)).await;
+            Box::pin(self.stream_shutdown.run_until_cancelled(waiting)).await;
         }
 
-        if let Some(response) = self.reject_or_normalize(&mut parts, format, visitor) {
+        if let Some(response) = self.reject_or_normalize(&mut parts, format, client) {
             return response.map(RecordingBody::passthrough);
         }
         if let Some(health) = &self.service_health
@@ -191,11 +194,11 @@ impl Proxy {
             return health.respond().map(RecordingBody::passthrough);
         }
 
-        let is_loading = self.routes.is_loading();
+        let are_routes_loading = self.routes.is_loading();
         let result = match self.routes.find(target::routed_path(&parts.uri)) {
             Some(RouteTarget::Pool(pool)) => {
                 return self
-                    .serve_from_pool(&pool, &parts, body, format, visitor)
+                    .serve_from_pool(&pool, &parts, body, format, client)
                     .await;
             }
             // In a box, because every request would otherwise need room for this future.
@@ -208,7 +211,7 @@ impl Proxy {
             // The path may belong to a service whose route is not loaded yet. A client would take
             // status 404 to mean that its order, for example, does not exist.
             Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed)
-                if is_loading =>
+                if are_routes_loading =>
             {
                 let body = ReplayBuffer::new(body, parts.version);
                 Box::pin(self.delivery_error_response(
@@ -230,12 +233,12 @@ impl Proxy {
         &self,
         parts: &mut Parts,
         format: ErrorFormat,
-        visitor: &ClientInfo,
+        client: &ClientInfo,
     ) -> Option<Response<ProxyBody>> {
-        if self.requires_https && !visitor.is_secure {
+        if self.requires_https && !client.is_secure {
             // This listener accepts both HTTP and HTTPS, so the port stays the same.
             let https_port = None;
-            return Some(match visitor.forwarded_host() {
+            return Some(match client.forwarded_host() {
                 Some(host) => redirect_to_https_host(Some(host.as_bytes()), &parts.uri, https_port),
                 None => redirect_to_https(&parts.uri, &parts.headers, https_port),
             });
@@ -288,18 +291,19 @@ impl Proxy {
         parts: &Parts,
         body: Incoming,
         format: ErrorFormat,
-        visitor: &ClientInfo,
+        client: &ClientInfo,
     ) -> Response<RecordingBody<ProxyBody>> {
         let started = Instant::now();
         let lookup = CacheLookup {
             pool_id: pool.id,
             request: parts,
-            visitor,
+            visitor: client,
         };
         let cache = self.cache.as_ref().filter(|_| format != ErrorFormat::Grpc);
+        let has_body = !body.is_end_stream();
         // The slot serves or stores a page, or invalidates it after a write. It is `None` if the
         // request does not concern the cache.
-        let mut slot = cache.and_then(|cache| cache.slot(lookup, !body.is_end_stream()));
+        let mut slot = cache.and_then(|cache| cache.slot(lookup, has_body));
         if let Some(response) = slot.as_mut().and_then(CacheSlot::get) {
             pool.totals.requests.fetch_add(1, Relaxed);
             pool.totals.cached.fetch_add(1, Relaxed);
@@ -307,12 +311,11 @@ impl Proxy {
         }
 
         let body = ReplayBuffer::new(body, parts.version);
-        // `deliver` tries one backend after another. `Attempt` holds what these tries share, and
-        // `last_attempt` describes the last one for the access log.
-        let attempt = Attempt::new(pool, parts, visitor, &body, format, &self.end_streams);
-        let is_read_only = attempt.is_read_only;
+        let request = ClientRequest::new(pool, parts, client, &body, format, &self.stream_shutdown);
+        let is_read_only = request.is_read_only;
+        // `deliver` describes its last attempt here, for the access log.
         let mut last_attempt = None;
-        let mut response = match deliver(pool, attempt, &mut last_attempt).await {
+        let mut response = match deliver(pool, request, &mut last_attempt).await {
             Ok(mut response) => {
                 let elapsed = started.elapsed();
                 pool.totals.duration.observe(elapsed);
@@ -335,7 +338,7 @@ impl Proxy {
             }
         };
 
-        if let Some(last_attempt) = last_attempt.filter(|_| self.log.is_some()) {
+        if let Some(last_attempt) = last_attempt.filter(|_| self.access_log.is_some()) {
             response.extensions_mut().insert(last_attempt);
         }
         response

@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct StartupPeriod {
     started_at: Instant,
-    /// Set by the first request that finds `STARTUP_WAIT_MAX` over, so that later ones need not
-    /// read the clock.
+    /// Set by the first request to notice that `STARTUP_WAIT_MAX` has passed, so that later ones
+    /// need not read the clock.
     is_over: AtomicBool,
 }
 
@@ -45,7 +45,7 @@ impl StartupPeriod {
     /// Waits until it is known what serves `path`, or until the deadline.
     pub(super) async fn wait_for_route(&self, routes: &Routes, path: &str) {
         while self.started_at.elapsed() < STARTUP_WAIT_MAX {
-            if self.is_route_known(routes, path) {
+            if self.is_ready_to_route(routes, path) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -53,10 +53,12 @@ impl StartupPeriod {
         self.is_over.store(true, Relaxed);
     }
 
-    fn is_route_known(&self, routes: &Routes, path: &str) -> bool {
+    /// Whether a request for `path` can be answered without waiting for discovery. That includes
+    /// a path that no service has announced within [`ANNOUNCEMENT_WAIT`].
+    fn is_ready_to_route(&self, routes: &Routes, path: &str) -> bool {
         match routes.find(path) {
             _ if routes.is_loading() => false,
-            Some(RouteTarget::Pool(pool)) => has_finished_first_checks(&pool),
+            Some(RouteTarget::Pool(pool)) => is_usable_or_fully_checked(&pool),
             Some(RouteTarget::Files(_)) => true,
             None => self.started_at.elapsed() >= ANNOUNCEMENT_WAIT,
         }
@@ -65,7 +67,7 @@ impl StartupPeriod {
 
 /// Whether a backend is usable, or all have had their first health check. An empty pool is still
 /// waiting for discovery.
-fn has_finished_first_checks(pool: &Pool) -> bool {
+fn is_usable_or_fully_checked(pool: &Pool) -> bool {
     let backends = pool.backends();
     let are_checked = backends.iter().all(|backend| {
         let (state, _since) = backend.state();

@@ -19,7 +19,8 @@ pub(super) fn routed_path(uri: &Uri) -> &str {
     }
 }
 
-/// Gives the request the target that is routed, cached and forwarded. The query stays as it is.
+/// Replaces the request's path with the normalized one, which is then used for routing, caching and
+/// forwarding. The query stays as it is.
 ///
 /// # Errors
 /// If the target is invalid, or if a backend could take it for another one.
@@ -39,10 +40,10 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
     let path = path.map_err(|AmbiguousPath| ProxyError::AmbiguousPath)?;
 
     // `http://host?query` has an empty path, which `Uri::path` shows as a slash.
-    let has_slash = uri
+    let has_leading_slash = uri
         .path_and_query()
         .is_some_and(|target| target.as_str().starts_with('/'));
-    if path != uri.path() || !has_slash {
+    if path != uri.path() || !has_leading_slash {
         request.uri = with_path(uri, &path).ok_or(ProxyError::BadTarget)?;
     }
     Ok(())
@@ -53,19 +54,19 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
 fn has_valid_host(request: &Parts) -> bool {
     // The characters of RFC 3986, 3.2.2 and 3.2.3. `Authority` would copy the text, and accept a
     // user name.
-    let is_valid = |host: &[u8]| {
+    let has_valid_characters = |host: &[u8]| {
         host.iter()
             .all(|byte| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte))
     };
 
-    let mut lines = request.headers.get_all(HOST).iter();
+    let mut host_headers = request.headers.get_all(HOST).iter();
     let uri_host = request.uri.authority().map(|host| host.as_str().as_bytes());
-    let is_header_valid = match (lines.next(), lines.next()) {
+    let is_header_valid = match (host_headers.next(), host_headers.next()) {
         (None, _) => request.version != Version::HTTP_11 || uri_host.is_some(),
-        (Some(host), None) => is_valid(host.as_bytes()),
+        (Some(host), None) => has_valid_characters(host.as_bytes()),
         (Some(_), Some(_)) => false,
     };
-    is_header_valid && uri_host.is_none_or(is_valid)
+    is_header_valid && uri_host.is_none_or(has_valid_characters)
 }
 
 fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
@@ -78,7 +79,7 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Equal for the paths of one route.
+/// Compares routes by pointer, to tell whether two paths lead to the same one.
 struct RouteIdentity(RouteTarget);
 
 impl PartialEq for RouteIdentity {

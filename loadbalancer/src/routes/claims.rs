@@ -21,14 +21,14 @@ use bytes::Bytes;
 use crate::route_path::{Path, covering_prefixes, paths_below};
 use crate::services::{AnnouncementChange, Announcements};
 
-/// The instances and reservations that name each path. A change costs only as much as the paths
-/// that it concerns.
+/// The instances and reservations that name each path. It is updated incrementally, so a change
+/// touches only the paths that it concerns.
 #[derive(Debug, Default)]
 pub(super) struct PathClaims {
     /// By path and service.
     by_path: BTreeMap<Path, BTreeMap<String, Announcements>>,
     /// The service for which each path is reserved.
-    reserved: BTreeMap<Path, String>,
+    reserved_for: BTreeMap<Path, String>,
 }
 
 impl PathClaims {
@@ -69,12 +69,12 @@ impl PathClaims {
     /// Decides whose reservation of a path applies. Returns whether that has changed.
     /// `current_owner` is the service that the path is routed to, or `None` if it has no route yet.
     pub(super) fn update_reservation(&mut self, path: &Path, current_owner: Option<&str>) -> bool {
-        // A reservation is an announcement without an address (`seed`). If a service has one, it
-        // sorts first, because its key is a prefix of those of the instances.
+        // If a service has a reservation, it sorts first, because its key is a prefix of those of
+        // the instances.
         let reservations = self
             .claimants(path)
             .filter_map(|(_, announcements)| announcements.values().next())
-            .filter(|announcement| announcement.seed.is_none());
+            .filter(|announcement| announcement.is_reservation());
 
         // The current owner's reservation wins, and otherwise the oldest.
         let winner = reservations.min_by_key(|reservation| {
@@ -87,22 +87,27 @@ impl PathClaims {
         });
 
         match winner.map(|reservation| reservation.service.clone()) {
-            Some(service) => self.reserved.insert(path.clone(), service.clone()) != Some(service),
-            None => self.reserved.remove(path).is_some(),
+            Some(service) => {
+                self.reserved_for.insert(path.clone(), service.clone()) != Some(service)
+            }
+            None => self.reserved_for.remove(path).is_some(),
         }
     }
 
-    /// The service for which a path, or else the next one above it, is reserved.
+    /// The service for which a path, or else its nearest reserved ancestor, is reserved.
     pub(super) fn reserving_service(&self, path: &Path) -> Option<&str> {
         covering_prefixes(path.as_str())
-            .find_map(|path| self.reserved.get(path))
+            .find_map(|path| self.reserved_for.get(path))
             .map(String::as_str)
     }
 
     /// The service that should own a path. `None` if no eligible service claims it.
     pub(super) fn owner(&self, path: &Path, current_owner: Option<&str>) -> Option<&str> {
-        let find_claimant =
-            |service: &str| Some(self.by_path.get(path)?.get_key_value(service)?.0.as_str());
+        // Returns the name of a service only if that service claims the path.
+        let find_claimant = |service: &str| {
+            let (name, _announcements) = self.by_path.get(path)?.get_key_value(service)?;
+            Some(name.as_str())
+        };
         if let Some(service) = self.reserving_service(path) {
             return find_claimant(service);
         }

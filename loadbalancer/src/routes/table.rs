@@ -19,9 +19,7 @@ use crate::services::{AnnouncementChange, Instance, Rejections};
 /// A path and the service that it belongs to.
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
-    /// The path.
     pub path: Path,
-    /// The service.
     pub service: String,
     /// The service's instances.
     pub pool: Arc<Pool>,
@@ -97,22 +95,22 @@ impl Routes {
         self.default_pool.is_some()
     }
 
-    /// The paths of services, longest path first.
+    /// The routes of all services.
     #[must_use]
-    pub(crate) fn table(&self) -> Vec<Route> {
+    pub(crate) fn routes_longest_first(&self) -> Vec<Route> {
         let mut table: Vec<Route> = self.table.load().values().cloned().collect();
         table.sort_by_key(|route| Reverse(route.path.as_str().len()));
         table
     }
 
-    /// What is wrong with the announcements that this listener follows.
+    /// The announcements, or parts of them, that this listener ignores, with the reasons.
     #[must_use]
     pub(crate) fn rejections(&self) -> &Arc<Rejections> {
         &self.rejections
     }
 
-    /// The services that have instances without a path: internal ones, or those whose path was
-    /// forgotten.
+    /// The services that have instances without a path: internal services, or those whose
+    /// announcement omits the path by mistake.
     #[must_use]
     pub(crate) fn pathless_services(&self) -> Vec<String> {
         self.pathless_counts.lock().keys().cloned().collect()
@@ -122,9 +120,8 @@ impl Routes {
         &self,
         AnnouncementChange { old, new, .. }: &AnnouncementChange,
     ) {
-        // `seed` is the address of an instance. An entry without one only reserves paths.
         let is_pathless =
-            |instance: &&Instance| instance.seed.is_some() && instance.paths.is_empty();
+            |instance: &&Instance| !instance.is_reservation() && instance.paths.is_empty();
         let mut counts = self.pathless_counts.lock();
 
         if let Some(new) = new.as_deref().filter(is_pathless) {

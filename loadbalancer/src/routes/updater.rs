@@ -1,4 +1,4 @@
-//! Keeps the routes in step with the announcements.
+//! Keeps the routes in sync with the announcements.
 //!
 //! A path that is no longer claimed is kept for [`UNCLAIMED_RETENTION`]. Until then, clients learn
 //! that the service is unavailable, instead of getting a page of a service with a shorter path.
@@ -36,13 +36,13 @@ pub(crate) struct RouteUpdater {
     routes: Arc<Routes>,
     create_pool: PoolFactory,
     claims: PathClaims,
-    active: BTreeMap<Path, ActiveRoute>,
+    active_routes: BTreeMap<Path, ActiveRoute>,
     /// Paths that get a route once there are fewer than `ROUTES_MAX`. The `Rejection` lists a path
     /// on the stats page, and is `None` until the path has been reported.
-    waiting: BTreeMap<Path, Option<Rejection>>,
+    waiting_paths: BTreeMap<Path, Option<Rejection>>,
     /// Claims to paths of other services. They stay on the stats page until they are dropped.
     rejected_claims: BTreeMap<Path, Vec<Rejection>>,
-    /// Whether `active` has paths that differ from the published ones.
+    /// Whether `active_routes` has paths that differ from the published ones.
     is_table_stale: bool,
 }
 
@@ -50,11 +50,12 @@ pub(crate) struct RouteUpdater {
 struct ActiveRoute {
     service: String,
     pool: Arc<Pool>,
-    instances: watch::Sender<Announcements>,
+    /// Passes the announcements that claim the path to the pool's discovery of backends.
+    announcements_sender: watch::Sender<Announcements>,
     /// When the last claim of the path disappeared.
     unclaimed_since: Option<Instant>,
-    /// Ends the discovery of backends.
-    _stop: DropGuard,
+    /// Ends the discovery of backends when the route is dropped.
+    _discovery_guard: DropGuard,
 }
 
 impl RouteUpdater {
@@ -66,8 +67,8 @@ impl RouteUpdater {
             routes,
             create_pool,
             claims: PathClaims::default(),
-            active: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            active_routes: BTreeMap::new(),
+            waiting_paths: BTreeMap::new(),
             rejected_claims: BTreeMap::new(),
             is_table_stale: false,
         }
@@ -76,12 +77,12 @@ impl RouteUpdater {
     /// Runs until the channel is closed. Without a store, it is closed from the start.
     pub(crate) async fn run(mut self, mut changes: mpsc::Receiver<Vec<AnnouncementChange>>) {
         loop {
-            let unclaimed_since = self
-                .active
+            let oldest_unclaimed_since = self
+                .active_routes
                 .values()
                 .filter_map(|route| route.unclaimed_since)
                 .min();
-            let received = match unclaimed_since {
+            let received = match oldest_unclaimed_since {
                 // A timeout becomes an empty update, which removes the expired routes.
                 Some(unclaimed_since) => {
                     tokio::time::timeout_at(unclaimed_since + UNCLAIMED_RETENTION, changes.recv())
@@ -94,6 +95,7 @@ impl RouteUpdater {
                 return self.routes.set_loading(false);
             };
 
+            // The updater moves to a blocking thread, and is returned from there.
             let update = run_blocking(move || {
                 self.update(&changes);
                 self.routes.set_loading(false);
@@ -119,18 +121,18 @@ impl RouteUpdater {
         }
 
         let expired = self
-            .active
+            .active_routes
             .iter()
             .filter(|(_, route)| route.is_expired(now));
         let mut affected: BTreeSet<Path> = expired.map(|(path, _)| path.clone()).collect();
         for path in changed_paths {
-            let current_owner = self.active.get(path).map(|route| &*route.service);
+            let current_owner = self.active_routes.get(path).map(|route| &*route.service);
             // A changed reservation also affects the paths below it.
             if self.claims.update_reservation(path, current_owner) {
                 affected.extend(
                     self.claims
                         .paths_below(path)
-                        .chain(paths_below(&self.active, path))
+                        .chain(paths_below(&self.active_routes, path))
                         .cloned(),
                 );
             }
@@ -150,13 +152,13 @@ impl RouteUpdater {
         }
     }
 
-    /// Updates or removes the route of a path, or lets it wait for one.
+    /// Updates or removes the route of a path. A claimed path without a route is queued for one.
     fn reconcile_route(&mut self, path: &Path, now: Instant) {
-        let current_owner = self.active.get(path).map(|route| &*route.service);
+        let current_owner = self.active_routes.get(path).map(|route| &*route.service);
         let owner = self.claims.owner(path, current_owner);
         let is_claimed = owner.is_some();
 
-        if let Some(route) = self.active.get_mut(path) {
+        if let Some(route) = self.active_routes.get_mut(path) {
             if is_claimed {
                 route.unclaimed_since = None;
             } else if route.unclaimed_since.is_none() {
@@ -166,7 +168,8 @@ impl RouteUpdater {
             // An unclaimed route stays until it expires, unless its path is reserved for another
             // service.
             let next_owner = owner.or_else(|| self.claims.reserving_service(path));
-            if !route.is_expired(now) && next_owner.is_none_or(|service| service == route.service) {
+            let keeps_owner = next_owner.is_none_or(|service| service == route.service);
+            if keeps_owner && !route.is_expired(now) {
                 return route.set_announcements(self.claims.announcements(path, &route.service));
             }
 
@@ -177,19 +180,19 @@ impl RouteUpdater {
         }
 
         if is_claimed {
-            self.waiting.entry(path.clone()).or_default();
+            self.waiting_paths.entry(path.clone()).or_default();
         } else {
-            self.waiting.remove(path);
+            self.waiting_paths.remove(path);
         }
     }
 
-    /// Adds routes while there is room, or can be made by forgetting the paths that have been
-    /// unclaimed the longest.
+    /// Adds routes for the waiting paths. If the table is full, it evicts the route that has been
+    /// unclaimed the longest, or stops if all are claimed.
     fn add_waiting_routes(&mut self) {
-        while !self.waiting.is_empty() {
-            if self.active.len() >= ROUTES_MAX {
+        while !self.waiting_paths.is_empty() {
+            if self.active_routes.len() >= ROUTES_MAX {
                 let unclaimed = self
-                    .active
+                    .active_routes
                     .iter()
                     .filter_map(|(path, route)| Some((route.unclaimed_since?, path)));
                 let Some((_, oldest)) = unclaimed.min() else {
@@ -198,7 +201,7 @@ impl RouteUpdater {
                 self.remove_route(&oldest.clone());
             }
 
-            if let Some((path, _)) = self.waiting.pop_first() {
+            if let Some((path, _)) = self.waiting_paths.pop_first() {
                 self.add_route(path);
             }
         }
@@ -213,36 +216,38 @@ impl RouteUpdater {
 
         tracing::info!(%path, service, "route added");
         let stop = CancellationToken::new();
-        let (pool, instances) = (self.create_pool)(stop.clone());
+        let (pool, announcements_sender) = (self.create_pool)(stop.clone());
         let route = ActiveRoute {
             service: service.to_owned(),
             pool,
-            instances,
+            announcements_sender,
             unclaimed_since: None,
-            _stop: stop.drop_guard(),
+            _discovery_guard: stop.drop_guard(),
         };
         route.set_announcements(self.claims.announcements(&path, service));
 
-        self.active.insert(path, route);
+        self.active_routes.insert(path, route);
         self.is_table_stale = true;
     }
 
     fn remove_route(&mut self, path: &Path) {
-        if let Some(route) = self.active.remove(path) {
+        if let Some(route) = self.active_routes.remove(path) {
             tracing::info!(%path, service = route.service, "route removed");
             self.is_table_stale = true;
         }
     }
 
-    /// Reports the claims to a path that have got no route.
+    /// Reports why claims to a path have no route: the table is full, or another service owns it.
     fn report_rejections(&mut self, path: &Path) {
         let rejections = self.routes.rejections();
-        if let Some(rejection @ None) = self.waiting.get_mut(path) {
+        // A waiting path is reported only once.
+        if let Some(rejection @ None) = self.waiting_paths.get_mut(path) {
             let reason = format_args!("the balancer has reached the limit of {ROUTES_MAX} paths");
-            *rejection = Some(rejections.report(RejectedPart::Path, None, path, reason));
+            let service = None;
+            *rejection = Some(rejections.report(RejectedPart::Path, service, path, reason));
         }
 
-        let current_owner = self.active.get(path).map(|route| &*route.service);
+        let current_owner = self.active_routes.get(path).map(|route| &*route.service);
         let mut rejected = Vec::new();
         for (service, _, reason) in self.claims.rejections(path, current_owner) {
             let reason = format!("the path {reason}");
@@ -258,7 +263,7 @@ impl RouteUpdater {
 
     fn publish(&self) {
         self.routes
-            .publish(self.active.iter().map(|(path, route)| Route {
+            .publish(self.active_routes.iter().map(|(path, route)| Route {
                 path: path.clone(),
                 service: route.service.clone(),
                 pool: Arc::clone(&route.pool),
@@ -281,7 +286,7 @@ impl ActiveRoute {
             .values()
             .find_map(|instance| instance.response_timeout);
         self.pool.set_response_timeout(timeout);
-        self.instances.send_replace(announcements);
+        self.announcements_sender.send_replace(announcements);
     }
 }
 

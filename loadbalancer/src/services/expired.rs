@@ -1,8 +1,8 @@
 //! Finds the announcements that have expired and cannot be written again, because the store has an
 //! alarm or no quorum.
 //!
-//! Watch events do not say why a key was deleted, but the store's history does. It also serves a
-//! balancer that was not running at the time.
+//! Watch events do not say why a key was deleted, but the store's history does. The history also
+//! works for a balancer that was not running at the time.
 //!
 //! An announcement is a key in the store whose JSON value tells balancers the address and paths of
 //! one instance of a service. It expires with its lease.
@@ -29,8 +29,9 @@ pub(super) async fn has_alarm(client: &Client) -> Result<bool, Error> {
         .is_empty())
 }
 
-/// The keys that have expired since the last put below `prefix`. That put shows that instances
-/// which expired before it could have announced themselves again.
+/// The keys that have expired since the last put below `prefix`. Earlier expiries are ignored: the
+/// put proves that the store accepted writes, so those instances could have announced themselves
+/// again.
 pub(super) async fn find_expired_since_last_put(
     client: &Client,
     prefix: &str,
@@ -46,7 +47,8 @@ pub(super) async fn find_expired_since_last_put(
         .revisions
         .iter()
         .take_while(|entry| {
-            entry.created + entry.updated == 0 && entry.revision > history.compacted
+            let has_put = entry.created + entry.updated != 0;
+            !has_put && entry.revision > history.compacted
         })
         // The author of a revision is a lease if its expiry has caused the revision.
         .filter(|entry| entry.author.lease.is_some())
@@ -55,14 +57,15 @@ pub(super) async fn find_expired_since_last_put(
         return Ok(Vec::new());
     };
 
+    // Read the values that the keys had before the oldest of these expiries.
     let before_expiry = RangeRequest {
         revision: oldest.revision - 1,
         serializable: true,
         ..prefix_range_request(prefix)
     };
     let changes = expiries.iter().flat_map(|expiry| &expiry.changes);
-    let keys: BTreeSet<_> = changes.map(|change| &change.key.0).collect();
+    let expired_keys: BTreeSet<_> = changes.map(|change| &change.key.0).collect();
     let mut kvs = client.range(before_expiry).await?.kvs;
-    kvs.retain(|kv| keys.contains(&kv.key));
+    kvs.retain(|kv| expired_keys.contains(&kv.key));
     Ok(kvs)
 }

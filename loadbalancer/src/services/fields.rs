@@ -24,10 +24,10 @@ const BYTES_MAX: usize = 2 << 20;
 /// Maximum number of unknown fields that are reported for one announcement.
 const UNKNOWN_FIELDS_MAX: usize = 16;
 /// Number of characters of an unknown field or protocol that are reported.
-const UNKNOWN_CHARS_MAX: usize = 64;
+const REPORTED_CHARS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 128;
 const HEALTH_BYTES_MAX: usize = 1024;
-/// The fields, each with other names that people try.
+/// The fields, each with the wrong names for which it is suggested.
 const KNOWN_FIELDS: [(&str, &[&str]); 7] = [
     (
         "address",
@@ -53,7 +53,7 @@ pub(super) struct AnnouncementFields {
     pub name: Option<String>,
     pub health: Option<HealthPath>,
     pub protocol: Protocol,
-    /// A sentence for each field that has no effect.
+    /// A message for each field that has no effect.
     pub warnings: Vec<String>,
 }
 
@@ -123,7 +123,7 @@ fn parse_protocol(text: &str) -> Result<Protocol, InvalidProtocol> {
     [Protocol::Http, Protocol::Http2, Protocol::Grpc]
         .into_iter()
         .find(|protocol| protocol_name(*protocol).eq_ignore_ascii_case(text.trim()))
-        .ok_or_else(|| InvalidProtocol(text.chars().take(UNKNOWN_CHARS_MAX).collect()))
+        .ok_or_else(|| InvalidProtocol(text.chars().take(REPORTED_CHARS_MAX).collect()))
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
@@ -151,7 +151,7 @@ pub(crate) enum FieldsError {
     Type(&'static str, &'static str),
 }
 
-/// The fields whose faults make the announcement invalid. They accept any JSON value and are
+/// The fields in which an error makes the announcement invalid. They accept any JSON value and are
 /// checked later, because serde's type errors would not name the field.
 #[derive(serde::Deserialize)]
 #[serde(expecting = "an object")]
@@ -161,7 +161,7 @@ struct UntypedFields {
     timeout: Option<Value>,
 }
 
-/// The fields whose faults leave the announcement valid.
+/// The fields in which an error causes only a warning.
 #[derive(Default, serde::Deserialize)]
 struct OptionalFields {
     name: Option<Value>,
@@ -188,6 +188,7 @@ impl AnnouncementFields {
             path,
             timeout,
         } = serde_json::from_slice(&json)?;
+        // `path` is a list, a single value, or absent.
         let paths = match path {
             Some(Value::Array(paths)) => paths,
             path => Vec::from_iter(path),
@@ -231,12 +232,12 @@ impl AnnouncementFields {
         // `host` is only the fallback for `name`. It causes no warning if it is not a string.
         let host = optional.host.filter(Value::is_string);
         self.name = self
-            .read_field("name", optional.name, parse_name)
-            .or_else(|| self.read_field("host", host, parse_name));
+            .parse_field_or_warn("name", optional.name, parse_name)
+            .or_else(|| self.parse_field_or_warn("host", host, parse_name));
         self.protocol = self
-            .read_field("protocol", optional.protocol, parse_protocol)
+            .parse_field_or_warn("protocol", optional.protocol, parse_protocol)
             .unwrap_or_default();
-        self.health = self.read_field("health", optional.health, str::parse);
+        self.health = self.parse_field_or_warn("health", optional.health, str::parse);
 
         if self.protocol == Protocol::Grpc && self.health.take().is_some() {
             let reason =
@@ -247,7 +248,7 @@ impl AnnouncementFields {
 
     /// Reads an optional field. An empty text, as templates produce for an unset variable, counts
     /// as absent.
-    fn read_field<T, E: fmt::Display>(
+    fn parse_field_or_warn<T, E: fmt::Display>(
         &mut self,
         field: &str,
         value: Option<Value>,
@@ -284,18 +285,21 @@ fn parse_string(
     }
 }
 
-/// A sentence for each unknown field.
 fn unknown_field_warnings(json: &str) -> Vec<String> {
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(json).unwrap_or_default();
-    let unknown = fields
-        .keys()
-        .filter(|name| KNOWN_FIELDS.iter().all(|(known, _)| known != name));
+    let unknown = fields.keys().filter(|name| {
+        KNOWN_FIELDS
+            .iter()
+            .all(|(known_field, _)| known_field != name)
+    });
 
     let mut warnings = Vec::new();
     for name in unknown.take(UNKNOWN_FIELDS_MAX) {
-        let name: String = name.chars().take(UNKNOWN_CHARS_MAX).collect();
+        let name: String = name.chars().take(REPORTED_CHARS_MAX).collect();
         warnings.push(match suggest_field(&name) {
-            Some(known) => ignored_field_warning(&name, format_args!("did you mean {known:?}?")),
+            Some(known_field) => {
+                ignored_field_warning(&name, format_args!("did you mean {known_field:?}?"))
+            }
             None => ignored_field_warning(
                 &name,
                 "the balancer reads address, path, timeout, name, health and protocol",
@@ -311,10 +315,11 @@ fn suggest_field(unknown: &str) -> Option<&'static str> {
     let name = unknown.trim().to_lowercase();
 
     // Search from the end, so that `health_path` suggests `health` rather than `path`.
-    let (field, _) = KNOWN_FIELDS.into_iter().rfind(|(known, aliases)| {
+    let (field, _) = KNOWN_FIELDS.into_iter().rfind(|(known_field, aliases)| {
+        let typos_max = known_field.len() / 3;
         aliases.contains(&&*name)
-            || name.split(['_', '-']).any(|part| part == *known)
-            || strsim::damerau_levenshtein(&name, known) <= known.len() / 3
+            || name.split(['_', '-']).any(|part| part == *known_field)
+            || strsim::damerau_levenshtein(&name, known_field) <= typos_max
     })?;
     Some(field)
 }

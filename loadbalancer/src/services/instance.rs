@@ -26,7 +26,7 @@ const HTTPS_PORT: u16 = 443;
 /// An instance of a service, or a reservation of paths for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Instance {
-    /// The service.
+    /// The name of the service.
     pub service: String,
     /// Address of the instance. `None` for a reservation.
     pub seed: Option<Seed>,
@@ -44,8 +44,16 @@ pub(crate) struct Instance {
     pub health: Option<HealthPath>,
     /// The protocol that the instance speaks.
     pub protocol: Protocol,
-    /// A sentence for each field that has no effect.
+    /// A message for each field that has no effect.
     pub warnings: Vec<String>,
+}
+
+impl Instance {
+    /// Whether this is the key `services/NAME`, which only reserves paths and has no address.
+    #[must_use]
+    pub(crate) fn is_reservation(&self) -> bool {
+        self.seed.is_none()
+    }
 }
 
 /// Why a key does not describe an instance.
@@ -88,7 +96,7 @@ pub(super) fn service_name_from_key(key: &str) -> Option<&str> {
         .filter(|name| is_service_name(name))
 }
 
-/// Reads a key and its value.
+/// Parses the key and value of an announcement or a reservation.
 pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<Instance, ParseError> {
     let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
     let service = service_name_from_key(key).ok_or(ParseError::Key)?;
@@ -133,12 +141,12 @@ fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, ParseError> {
-    let time = kv_process::duration::parse(text).filter(|time| !time.is_zero());
-    time.ok_or_else(|| ParseError::Timeout(text.to_owned()))
+    let timeout = kv_process::duration::parse(text).filter(|timeout| !timeout.is_zero());
+    timeout.ok_or_else(|| ParseError::Timeout(text.to_owned()))
 }
 
 fn parse_address(address: &str) -> Result<Seed, AddressError> {
     let is_tls = address.parse::<Address>()?.tls == Some(true);
-    let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
-    Seed::parse(address, port)
+    let default_port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
+    Seed::parse(address, default_port)
 }

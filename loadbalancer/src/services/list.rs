@@ -28,7 +28,7 @@ const INSTANCES_MAX: usize = 1024;
 /// Announcements by key.
 pub(crate) type Announcements = BTreeMap<Bytes, Arc<Instance>>;
 
-/// An announcement has come, changed or gone.
+/// An announcement was added, changed or removed.
 #[derive(Debug)]
 pub(crate) struct AnnouncementChange {
     pub key: Bytes,
@@ -44,8 +44,8 @@ pub(super) enum ListUpdate {
     All(Vec<KeyValue>),
     /// All keys of a restored store. Missing instances that had a lease are retained.
     Restored(Vec<KeyValue>),
-    /// All keys, read without a quorum, or read with one when the previous list had none. Only
-    /// `expired` are retained, because the previous list is not reliable.
+    /// All keys, if there is no reliable previous list, because the balancer has so far read only
+    /// without a quorum. The announcements in `expired` replace all that were retained.
     Reset {
         kvs: Vec<KeyValue>,
         expired: Vec<KeyValue>,
@@ -69,7 +69,7 @@ pub(crate) struct AnnouncementList {
     /// Where rejections are reported.
     rejections: Arc<Rejections>,
     /// The current rejections of each key, or of its fields.
-    rejected: HashMap<Bytes, Vec<Rejection>>,
+    rejections_by_key: HashMap<Bytes, Vec<Rejection>>,
 }
 
 impl AnnouncementList {
@@ -80,7 +80,7 @@ impl AnnouncementList {
             retained: BTreeSet::new(),
             instance_counts: HashMap::new(),
             rejections,
-            rejected: HashMap::new(),
+            rejections_by_key: HashMap::new(),
         }
     }
 
@@ -169,14 +169,14 @@ impl AnnouncementList {
     }
 
     fn remove(&mut self, key: &Bytes) -> Option<AnnouncementChange> {
-        self.rejected.remove(key);
-        self.set(key, None)
+        self.rejections_by_key.remove(key);
+        self.insert_or_remove(key, None)
     }
 
-    /// Replaces everything that is known, except for the retained announcements.
+    /// Replaces all announcements with those in `kvs`, except that retained ones stay.
     pub(crate) fn replace(&mut self, kvs: &[KeyValue]) -> Vec<AnnouncementChange> {
         let listed: BTreeSet<&Bytes> = kvs.iter().map(|kv| &kv.key).collect();
-        self.rejected.retain(|key, _| listed.contains(key));
+        self.rejections_by_key.retain(|key, _| listed.contains(key));
 
         let deleted = self
             .accepted
@@ -185,7 +185,7 @@ impl AnnouncementList {
         let deleted: Vec<Bytes> = deleted.cloned().collect();
         let mut changes: Vec<AnnouncementChange> = deleted
             .iter()
-            .filter_map(|key| self.set(key, None))
+            .filter_map(|key| self.insert_or_remove(key, None))
             .collect();
 
         changes.extend(kvs.iter().filter_map(|kv| self.put(kv)));
@@ -206,7 +206,7 @@ impl AnnouncementList {
             |part, service, reason: &str| self.rejections.report(part, service, &key, reason);
         let service = service_name_from_key(&key);
 
-        let (instance, rejected) = match parse_announcement(kv) {
+        let (instance, new_rejections) = match parse_announcement(kv) {
             Err(error) => (
                 None,
                 vec![report(RejectedPart::Key, service, &error.to_string())],
@@ -226,13 +226,14 @@ impl AnnouncementList {
             },
         };
 
-        // The old rejections go only now, so that a cause that remains does not look new.
-        self.rejected.remove(&kv.key);
-        if !rejected.is_empty() && self.rejected.len() < KEYS_MAX as usize {
-            self.rejected
-                .insert(Bytes::copy_from_slice(&kv.key), rejected);
+        // Drop the old rejections after reporting the new ones, so that a cause that persists is
+        // not logged again.
+        self.rejections_by_key.remove(&kv.key);
+        if !new_rejections.is_empty() && self.rejections_by_key.len() < KEYS_MAX as usize {
+            self.rejections_by_key
+                .insert(Bytes::copy_from_slice(&kv.key), new_rejections);
         }
-        self.set(&kv.key, instance)
+        self.insert_or_remove(&kv.key, instance)
     }
 
     /// Why a new announcement exceeds a limit, and its service if the limit is the one per service.
@@ -246,8 +247,11 @@ impl AnnouncementList {
             None
         } else if self.accepted.len() >= KEYS_MAX as usize {
             Some((None, too_many_keys_message()))
-        } else if new.seed.is_some()
-            && self.instance_counts.get(&new.service) >= Some(&INSTANCES_MAX)
+        } else if !new.is_reservation()
+            && self
+                .instance_counts
+                .get(&new.service)
+                .is_some_and(|count| *count >= INSTANCES_MAX)
         {
             let reason = format!("the service has reached the limit of {INSTANCES_MAX} instances");
             Some((Some(&new.service), reason))
@@ -258,7 +262,11 @@ impl AnnouncementList {
 
     /// Stores the announcement of a key, or removes it if `new` is `None`. Either way, the key is
     /// no longer retained. Returns `None` if nothing has changed.
-    fn set(&mut self, key: &Bytes, new: Option<Arc<Instance>>) -> Option<AnnouncementChange> {
+    fn insert_or_remove(
+        &mut self,
+        key: &Bytes,
+        new: Option<Arc<Instance>>,
+    ) -> Option<AnnouncementChange> {
         self.retained.remove(key);
 
         // Copy the key, which would otherwise keep the store's whole response in memory.
@@ -269,10 +277,10 @@ impl AnnouncementList {
         };
 
         match (&old, &new) {
-            (None, Some(new)) if new.seed.is_some() => {
+            (None, Some(new)) if !new.is_reservation() => {
                 *self.instance_counts.entry(new.service.clone()).or_default() += 1;
             }
-            (Some(old), None) if old.seed.is_some() => {
+            (Some(old), None) if !old.is_reservation() => {
                 match self.instance_counts.get_mut(&old.service) {
                     Some(count) if *count > 1 => *count -= 1,
                     _ => drop(self.instance_counts.remove(&old.service)),
@@ -421,7 +429,11 @@ mod tests {
         );
     }
 
-    /// The key of an instance of the service `web`. A `lease` of 0 means none.
+    const NO_LEASE: i64 = 0;
+    const LEASE: i64 = 7;
+    const OTHER_LEASE: i64 = 8;
+
+    /// The key of an instance of the service `web`.
     fn announcement(instance: &str, host: &str, lease: i64) -> KeyValue {
         KeyValue {
             key: format!("services/web/{instance}").into(),
@@ -433,14 +445,16 @@ mod tests {
 
     #[test]
     fn lost_announcements_are_kept_until_retention_ends() {
-        let [a, b, c] = ["a", "b", "c"].map(|name| announcement(name, name, 7));
+        let [a, b, c] = ["a", "b", "c"].map(|name| announcement(name, name, LEASE));
         let mut list = AnnouncementList::new(Arc::default());
         list.update(ListUpdate::All(vec![
             a.clone(),
             b,
-            announcement("manual", "m", 0),
+            announcement("manual", "m", NO_LEASE),
         ]));
 
+        // The restore loses all keys, but those with a lease are retained. Only `a` is announced
+        // again.
         list.update(ListUpdate::Restored(Vec::new()));
         list.update(ListUpdate::Expired(vec![c]));
         list.update(ListUpdate::All(vec![a]));
@@ -453,8 +467,8 @@ mod tests {
     #[test]
     fn retained_announcement_is_superseded_by_one_with_the_same_address() {
         let mut list = AnnouncementList::new(Arc::default());
-        list.update(ListUpdate::Expired(vec![announcement("old", "a", 7)]));
-        list.update(ListUpdate::All(vec![announcement("new", "a", 8)]));
+        list.update(ListUpdate::Expired(vec![announcement("old", "a", LEASE)]));
+        list.update(ListUpdate::All(vec![announcement("new", "a", OTHER_LEASE)]));
         assert_eq!(accepted_lines(&list), ["web a:1"]);
 
         list.update(ListUpdate::Events(vec![event(

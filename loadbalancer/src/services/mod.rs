@@ -27,8 +27,8 @@ pub(crate) use self::rejections::{
 };
 pub(crate) use self::source::{AnnouncementSources, StorageNodes};
 
-/// Follows the keys with a prefix. The first list is sent even if it is empty, because the receiver
-/// waits for it.
+/// Watches the announcements below `prefix`, and sends their changes. The first batch is sent even
+/// if it is empty, because the receiver waits for it.
 pub(crate) async fn follow_announcements(
     sources: AnnouncementSources,
     prefix: String,
@@ -52,7 +52,7 @@ async fn apply_updates(
     change_sender: mpsc::Sender<Vec<AnnouncementChange>>,
 ) {
     let mut list = AnnouncementList::new(Arc::clone(&rejections));
-    // Keeps the rejection listed for as long as the list is truncated.
+    // A guard that shows a warning on the stats page for as long as the list is truncated.
     let mut _truncation_rejection = None;
 
     while let Some(update) = updates.recv().await {
@@ -71,11 +71,12 @@ async fn apply_updates(
             });
         }
 
-        let Some((changes, updated)) = run_blocking(move || (list.update(update), list)).await
+        // The list moves to a blocking thread, and is returned from there.
+        let Some((changes, updated_list)) = run_blocking(move || (list.update(update), list)).await
         else {
             return;
         };
-        list = updated;
+        list = updated_list;
         if change_sender.send(changes).await.is_err() {
             return;
         }
@@ -100,8 +101,8 @@ pub(crate) async fn collect_announcements(
     }
 }
 
-/// Does work that grows with the announcements on a thread that serves no requests. `None` if the
-/// runtime is shutting down.
+/// Runs `work` on a blocking thread, because processing many announcements would delay requests.
+/// `None` if the runtime is shutting down. A panic in `work` is propagated.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

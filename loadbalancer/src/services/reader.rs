@@ -1,8 +1,9 @@
-//! Reads announcements from the store, and tells their withdrawal from their loss.
+//! Reads announcements from the store, and distinguishes those that were deleted on purpose from
+//! those that the store has lost.
 //!
 //! The list is read from one node and then watched there. After any interruption it is read again,
 //! because the store may have been restored meanwhile. These reads are linearizable. Serializable
-//! reads, which need no quorum, are used only until the first of them succeeds, so a lagging node
+//! reads, which need no quorum, are used only until a linearizable one succeeds, so a lagging node
 //! never undoes a change.
 //!
 //! Announcements that a restore has lost, or that have expired and cannot be written again, are
@@ -86,9 +87,11 @@ impl AnnouncementReader {
 
     /// Sends updates until it is dropped.
     pub(super) async fn run(self) {
-        tokio::join!(self.follow_any_node(), self.read_without_quorum());
+        tokio::join!(self.follow_any_node(), self.poll_until_linearizable_list());
     }
 
+    /// Reads and watches one node at a time, and moves to the next when that fails or a healthier
+    /// one is available. Never returns.
     async fn follow_any_node(&self) {
         let mut attempt = 0;
         loop {
@@ -98,7 +101,7 @@ impl AnnouncementReader {
                 attempt += 1;
                 tokio::select! {
                     () = self.follow_with_backoff(&source.client) => {}
-                    () = self.sources.wait_until_superseded(source) => {}
+                    () = self.sources.wait_until_should_switch_from(source) => {}
                 }
             }
             sleep(NODE_POLL_INTERVAL).await;
@@ -107,7 +110,7 @@ impl AnnouncementReader {
 
     async fn follow_with_backoff(&self, client: &Client) {
         let started = Instant::now();
-        if let Err(error) = self.follow(client).await
+        if let Err(error) = self.read_and_watch(client).await
             && !self.has_warned.swap(true, Relaxed)
         {
             tracing::warn!(prefix = self.prefix, %error, "cannot read the list of instances; keeping the last one");
@@ -116,7 +119,7 @@ impl AnnouncementReader {
     }
 
     /// Reads the list and follows it, until the watch is interrupted.
-    async fn follow(&self, client: &Client) -> Result<(), ReadError> {
+    async fn read_and_watch(&self, client: &Client) -> Result<(), ReadError> {
         let range = prefix_range_request(&self.prefix);
         let list = client.range(range.clone()).await?;
         let header = list.header.unwrap_or_default();
@@ -138,16 +141,16 @@ impl AnnouncementReader {
         let is_linearizable = true;
         self.send_list(client, list, is_linearizable).await;
 
-        let deleted = Notify::new();
+        let deletion_signal = Notify::new();
         tokio::select! {
-            result = self.send_events(watch, &deleted) => Ok(result?),
-            () = self.manage_retention(client, &deleted) => Ok(()),
+            result = self.send_events(watch, &deletion_signal) => Ok(result?),
+            () = self.manage_retention(client, &deletion_signal) => Ok(()),
         }
     }
 
-    /// Passes on the events of the watch, and notifies `deleted` of deletions. Any other item, such
-    /// as an interruption, ends it, so that the list is read again.
-    async fn send_events(&self, mut watch: Watch, deleted: &Notify) -> Result<(), Error> {
+    /// Passes on the events of the watch, and notifies `deletion_signal` of deletions. Any other
+    /// item, such as an interruption, ends it, so that the list is read again.
+    async fn send_events(&self, mut watch: Watch, deletion_signal: &Notify) -> Result<(), Error> {
         while let Some(WatchItem::Events { events, revision }) = watch.next().await.transpose()? {
             if let Some(position) = &mut *self.position.lock() {
                 position.revision = revision;
@@ -158,31 +161,31 @@ impl AnnouncementReader {
                 .any(|event| event.r#type() == EventType::Delete);
             self.send(ListUpdate::Events(events)).await;
             if has_deletion {
-                deleted.notify_one();
+                deletion_signal.notify_one();
             }
         }
         Ok(())
     }
 
     /// Retains what expires during an alarm, and ends the retention after [`RETENTION_GRACE`].
-    /// Never returns. It runs beside the watch, so that a withdrawal never waits for its requests.
-    async fn manage_retention(&self, client: &Client, deleted: &Notify) {
+    /// Never returns. It runs beside the watch, so that its requests never delay an event.
+    async fn manage_retention(&self, client: &Client, deletion_signal: &Notify) {
         let mut writable_since = Instant::now();
         // Whether keys may have expired since the history was last searched for them.
-        let mut needs_search = true;
+        let mut needs_history_search = true;
 
         loop {
             match expired::has_alarm(client).await {
                 Ok(true) => {
                     writable_since = Instant::now();
-                    if needs_search && self.retain_expired(client).await {
-                        needs_search = false;
+                    if needs_history_search && self.try_retain_expired(client).await {
+                        needs_history_search = false;
                     }
                 }
                 // The store is unavailable, so instances cannot announce themselves either.
                 Err(error) if !error.is_refusal() => writable_since = Instant::now(),
                 // A refusal, such as a missing permission, is permanent, so it counts as no alarm.
-                Ok(false) | Err(_) => needs_search = false,
+                Ok(false) | Err(_) => needs_history_search = false,
             }
 
             if self.is_retaining.load(Relaxed) && writable_since.elapsed() >= RETENTION_GRACE {
@@ -191,15 +194,15 @@ impl AnnouncementReader {
             }
 
             tokio::select! {
-                () = deleted.notified() => needs_search = true,
-                () = sleep(ALARM_INTERVAL), if needs_search || self.is_retaining.load(Relaxed) => {}
+                () = deletion_signal.notified() => needs_history_search = true,
+                () = sleep(ALARM_INTERVAL), if needs_history_search || self.is_retaining.load(Relaxed) => {}
             }
         }
     }
 
     /// Finds the expired announcements and retains them. Returns false if that should be retried,
     /// which is pointless after a refusal such as a missing permission.
-    async fn retain_expired(&self, client: &Client) -> bool {
+    async fn try_retain_expired(&self, client: &Client) -> bool {
         match self.find_expired(client).await {
             Ok(kvs) => {
                 self.is_retaining.fetch_or(!kvs.is_empty(), Relaxed);
@@ -217,8 +220,9 @@ impl AnnouncementReader {
         )
     }
 
-    /// Uses the newest list that any node has, until there is a linearizable one.
-    async fn read_without_quorum(&self) {
+    /// Polls all nodes with serializable reads and uses the newest list, until `follow_any_node`
+    /// has sent a linearizable one.
+    async fn poll_until_linearizable_list(&self) {
         sleep(QUORUM_WAIT).await;
 
         while self
@@ -237,6 +241,7 @@ impl AnnouncementReader {
                 .iter()
                 .map(|source| self.read_serializable(source))
                 .collect();
+            // Counting drives all reads to completion.
             reads.count().await;
             sleep(RETRY_INTERVAL).await;
         }
@@ -259,7 +264,7 @@ impl AnnouncementReader {
         }
     }
 
-    /// Sends a complete list, unless a better one is known.
+    /// Sends a complete list, unless the current one is newer or more reliable.
     async fn send_list(&self, client: &Client, list: RangeResponse, is_linearizable: bool) {
         let header = list.header.unwrap_or_default();
         let new = ListPosition {
@@ -287,7 +292,8 @@ impl AnnouncementReader {
         }
     }
 
-    /// Records the position of a list. `None` if another node has supplied a better one meanwhile.
+    /// Records the position of a list, and returns the update to send for it. `None` if another
+    /// node has supplied a newer or more reliable list meanwhile.
     fn advance_position(
         &self,
         new: ListPosition,
@@ -346,11 +352,14 @@ impl ListPosition {
         }
     }
 
-    /// Whether the previous list was read without a quorum or, if this is the first, whether this
-    /// one was. Nothing is carried over from such a list: it may have come from a lagging node, or
-    /// from a stray node of another cluster.
+    /// Whether the retained announcements must be rebuilt from the store's history, because the
+    /// balancer has so far read only without a quorum. Such a list may have come from a lagging
+    /// node, or from a node of another cluster, so nothing is carried over from it.
     fn needs_reset(self, old: Option<ListPosition>) -> bool {
-        !old.unwrap_or(self).is_linearizable
+        match old {
+            Some(old) => !old.is_linearizable,
+            None => !self.is_linearizable,
+        }
     }
 
     fn is_restore_of(self, old: ListPosition) -> bool {
@@ -380,12 +389,15 @@ mod tests {
 
     #[test]
     fn a_list_is_never_replaced_by_a_stale_or_foreign_one() {
+        // The last argument is the id of the cluster that the balancer serves, if it has chosen
+        // one.
         assert!(serializable(1, 5).should_replace(None, None));
         assert!(serializable(1, 6).should_replace(Some(serializable(1, 5)), None));
         assert!(!serializable(1, 4).should_replace(Some(serializable(1, 5)), None));
         assert!(!serializable(1, 9).should_replace(Some(linearizable(1, 5)), Some(1)));
         assert!(linearizable(1, 2).should_replace(Some(serializable(1, 5)), Some(1)));
 
+        // A list from another cluster is accepted only if that is the served one.
         assert!(!serializable(2, 9).should_replace(Some(serializable(1, 5)), None));
         assert!(!linearizable(2, 9).should_replace(None, Some(1)));
         assert!(serializable(2, 1).should_replace(Some(serializable(1, 5)), Some(2)));

@@ -1,7 +1,8 @@
 //! Tracks the announcements that are currently rejected, for the log and the stats page.
 //!
-//! Whoever rejects something holds a [`Rejection`] for as long as that applies. The log gets one
-//! warning for each cause, however many keys, paths and changes it concerns.
+//! The code that rejects a key or path (the *subject*) holds a [`Rejection`] guard for as long as
+//! the cause persists. The log gets one warning for each cause, regardless of the number of
+//! subjects.
 //!
 //! An announcement is a leased key in the store with the address of one instance of a service, and
 //! the URL paths that it serves.
@@ -15,11 +16,11 @@ use kv_process::plain::{Plain, plain};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A cause that returns within this time of its warning, as with an instance that keeps restarting,
-/// gets no new one.
+/// Minimum time between two warnings about the same cause, which can recur if an instance keeps
+/// restarting.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Number of warnings that are remembered to suppress repetitions.
-const WARNED_MAX: usize = 4096;
+const REMEMBERED_WARNINGS_MAX: usize = 4096;
 /// Longer texts are shortened.
 const TEXT_CHARS_MAX: usize = 300;
 /// Number of causes in a [`RejectionSummary`].
@@ -57,7 +58,7 @@ pub(crate) struct Rejections(Mutex<RejectionsState>);
 #[derive(Debug, Default)]
 struct RejectionsState {
     /// The keys or paths that each cause concerns, and how many [`Rejection`]s are held for each.
-    current: BTreeMap<Arc<RejectionCause>, BTreeMap<String, usize>>,
+    subjects_by_cause: BTreeMap<Arc<RejectionCause>, BTreeMap<String, usize>>,
     warned_at: HashMap<Arc<RejectionCause>, Instant>,
 }
 
@@ -100,21 +101,25 @@ impl Rejections {
         subject: impl Display,
         reason: impl Display,
     ) -> Rejection {
-        let subject = sanitize(subject);
+        let subject = escape_and_shorten(subject);
         let cause = Arc::new(RejectionCause {
             part,
-            service: service.map(sanitize),
-            reason: sanitize(reason),
+            service: service.map(escape_and_shorten),
+            reason: escape_and_shorten(reason),
         });
 
         let mut state = self.0.lock();
+        // Reuse the `Arc` of a cause that is already listed.
         let existing = state
-            .current
+            .subjects_by_cause
             .get_key_value(&cause)
             .map(|(existing, _)| Arc::clone(existing));
         let should_warn = existing.is_none() && state.try_record_warning(&cause);
         let cause = existing.unwrap_or(cause);
-        let subjects = state.current.entry(Arc::clone(&cause)).or_default();
+        let subjects = state
+            .subjects_by_cause
+            .entry(Arc::clone(&cause))
+            .or_default();
         *subjects.entry(subject.clone()).or_default() += 1;
         drop(state);
 
@@ -130,8 +135,8 @@ impl Rejections {
 
     #[must_use]
     pub(crate) fn summary(&self) -> RejectionSummary {
-        let current = &self.0.lock().current;
-        let causes = current
+        let subjects_by_cause = &self.0.lock().subjects_by_cause;
+        let causes = subjects_by_cause
             .iter()
             .take(SUMMARY_CAUSES_MAX)
             .map(|(cause, subjects)| CauseSummary {
@@ -143,14 +148,14 @@ impl Rejections {
                     .collect(),
                 count: subjects.len(),
             });
-        let serious = current
+        let non_field_causes = subjects_by_cause
             .iter()
             .filter(|(cause, _)| cause.part != RejectedPart::Field);
 
         RejectionSummary {
-            count: serious.map(|(_, subjects)| subjects.len()).sum(),
+            count: non_field_causes.map(|(_, subjects)| subjects.len()).sum(),
             causes: causes.collect(),
-            causes_omitted: current.len().saturating_sub(SUMMARY_CAUSES_MAX),
+            causes_omitted: subjects_by_cause.len().saturating_sub(SUMMARY_CAUSES_MAX),
         }
     }
 }
@@ -166,7 +171,7 @@ impl RejectionsState {
             return false;
         }
 
-        if self.warned_at.len() >= WARNED_MAX {
+        if self.warned_at.len() >= REMEMBERED_WARNINGS_MAX {
             self.warned_at.clear();
         }
         self.warned_at.insert(Arc::clone(cause), Instant::now());
@@ -176,17 +181,17 @@ impl RejectionsState {
 
 impl Drop for Rejection {
     fn drop(&mut self) {
-        let current = &mut self.rejections.0.lock().current;
-        let Some(subjects) = current.get_mut(&self.cause) else {
+        let subjects_by_cause = &mut self.rejections.0.lock().subjects_by_cause;
+        let Some(subjects) = subjects_by_cause.get_mut(&self.cause) else {
             return;
         };
 
         match subjects.get_mut(&self.subject) {
-            Some(holders) if *holders > 1 => *holders -= 1,
+            Some(guard_count) if *guard_count > 1 => *guard_count -= 1,
             _ => drop(subjects.remove(&self.subject)),
         }
         if subjects.is_empty() {
-            current.remove(&self.cause);
+            subjects_by_cause.remove(&self.cause);
         }
     }
 }
@@ -207,7 +212,7 @@ fn log_rejection(cause: &RejectionCause, subject: &str) {
 
 /// Escapes control characters, and cuts out the middle of a long text. The end is kept, because
 /// errors quote the input first and give the reason last.
-fn sanitize(text: impl Display) -> String {
+fn escape_and_shorten(text: impl Display) -> String {
     let text = plain(text);
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
         return text;

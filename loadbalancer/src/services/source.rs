@@ -31,7 +31,7 @@ pub(crate) struct StorageNodes {
 
 /// Where announcements can be read.
 pub(crate) struct AnnouncementSources {
-    /// Has the credentials and the TLS settings.
+    /// A client of the store. Clients for single nodes copy its credentials and TLS settings.
     pub store: Client,
     /// `None` if the balancer does not serve this store. Then the client chooses among its own
     /// endpoints.
@@ -71,12 +71,12 @@ impl AnnouncementSources {
 
     /// Creates a client that connects only to this backend.
     fn create_source(&self, backend: Arc<Backend>) -> Option<SourceNode> {
-        // Only a backend with TLS has a name, for which its certificate must be valid.
-        let name = backend.dial.server_name();
+        // With TLS, the URL must have the name for which the certificate is valid.
+        let tls_server_name = backend.dial.server_name();
         let seed = Seed {
-            host: name.map_or_else(|| backend.addr.ip().to_string(), str::to_owned),
+            host: tls_server_name.map_or_else(|| backend.addr.ip().to_string(), str::to_owned),
             port: backend.addr.port(),
-            tls: name.is_some(),
+            tls: tls_server_name.is_some(),
         };
 
         Some(SourceNode {
@@ -103,11 +103,13 @@ impl AnnouncementSources {
 
     /// Resolves once another node should be used: this one is excluded, or it is unusable while
     /// another is usable.
-    pub(super) async fn wait_until_superseded(&self, source: &SourceNode) {
+    pub(super) async fn wait_until_should_switch_from(&self, source: &SourceNode) {
         let Some(backend) = &source.backend else {
             return std::future::pending().await;
         };
-        while !backend.is_excluded() && (backend.is_usable() || !self.has_usable_node()) {
+        let should_switch =
+            || backend.is_excluded() || (!backend.is_usable() && self.has_usable_node());
+        while !should_switch() {
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::duration;
+use kv_proto::cluster::duration as format_duration_ms;
 use kv_tls::internals::{
     DateProblem, Validity, client_certificate_status, log_server_expiry, next_client_expiry,
     server_certificate_status, unix_now_s,
@@ -11,11 +11,16 @@ use kv_tls::{ClientTls, ServerTls};
 
 use crate::config::Settings;
 
-const EXPIRES: &str = "certificate-expires";
-const INVALID: &str = "certificate-invalid";
-const UNUSABLE: &str = "certificate-unusable";
-const CLIENT_EXPIRES: &str = "client-certificate-expires";
-pub(super) const FINDING_CODES: [&str; 4] = [EXPIRES, INVALID, UNUSABLE, CLIENT_EXPIRES];
+const CODE_EXPIRES: &str = "certificate-expires";
+const CODE_INVALID: &str = "certificate-invalid";
+const CODE_RELOAD_FAILED: &str = "certificate-unusable";
+const CODE_CLIENT_EXPIRES: &str = "client-certificate-expires";
+pub(super) const FINDING_CODES: [&str; 4] = [
+    CODE_EXPIRES,
+    CODE_INVALID,
+    CODE_RELOAD_FAILED,
+    CODE_CLIENT_EXPIRES,
+];
 
 /// The certificates that a balancer uses.
 #[derive(Debug)]
@@ -56,16 +61,16 @@ impl Certificates {
 
     pub(super) fn report(&self) -> CertificateReport {
         let now_s = unix_now_s();
-        let mut in_use: Vec<_> = self
+        let mut statuses: Vec<_> = self
             .listeners
             .iter()
             .map(server_certificate_status)
             .collect();
-        in_use.extend(self.backend.iter().map(client_certificate_status));
+        statuses.extend(self.backend.iter().map(client_certificate_status));
 
         // The listeners share --cert-file, but one keeps its old certificate if its reload fails.
         let mut validities = BTreeMap::new();
-        for validity in in_use.iter().flat_map(|files| &files.validities) {
+        for validity in statuses.iter().flat_map(|status| &status.validities) {
             let earliest = validities.entry(validity.flag).or_insert(*validity);
             if validity.not_after < earliest.not_after {
                 *earliest = *validity;
@@ -77,9 +82,9 @@ impl Certificates {
             .filter_map(|validity| date_finding(validity, now_s))
             .collect();
         findings.extend(self.client_finding(now_s));
-        if in_use.iter().any(|files| files.failure.is_some()) {
+        if statuses.iter().any(|status| status.failure.is_some()) {
             findings.push(Finding {
-                code: UNUSABLE,
+                code: CODE_RELOAD_FAILED,
                 text: "Changed certificate files cannot be used, so the old ones still apply. See the log."
                     .to_owned(),
             });
@@ -95,9 +100,9 @@ impl Certificates {
     /// overdue for renewal.
     fn client_finding(&self, now_s: i64) -> Option<Finding> {
         let expiry_s = self.listeners.iter().filter_map(next_client_expiry).min()?;
-        let remaining = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));
+        let remaining = format_duration_ms(expiry_s.abs_diff(now_s).saturating_mul(1000));
         Some(Finding {
-            code: CLIENT_EXPIRES,
+            code: CODE_CLIENT_EXPIRES,
             text: format!(
                 "A client's certificate expires in {remaining}. The log names the client."
             ),
@@ -105,13 +110,15 @@ impl Certificates {
     }
 }
 
+/// `None` if the certificate is valid and not about to expire.
 fn date_finding(validity: &Validity, now_s: i64) -> Option<Finding> {
-    let (problem, seconds) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
-    let when = problem.describe(&duration(seconds.saturating_mul(1000)));
+    // `distance_s` is the time between now and the date that causes the problem.
+    let (problem, distance_s) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
+    let when = problem.describe(&format_duration_ms(distance_s.saturating_mul(1000)));
     Some(Finding {
         code: match problem {
-            DateProblem::Expiring => EXPIRES,
-            DateProblem::Expired | DateProblem::NotYetValid => INVALID,
+            DateProblem::Expiring => CODE_EXPIRES,
+            DateProblem::Expired | DateProblem::NotYetValid => CODE_INVALID,
         },
         text: format!("The certificate in {} {when}.", validity.flag),
     })

@@ -1,11 +1,11 @@
-//! The addresses at which a browser reaches the listeners. In a container, they are not the
-//! listening ones.
+//! The addresses at which a browser reaches the listeners. In a container, they differ from
+//! the addresses that the listeners are bound to.
 
 use super::snapshot::PoolSnapshot;
 use crate::backend::Kind;
 
-/// The ports at which browsers reach the console (on the listener of the nodes) and the site.
-/// `None` stands for the port that the listener is bound to.
+/// The ports at which browsers reach the console (on the listener of the nodes) and the site (on
+/// the web listener). `None` stands for the port that the listener is bound to.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PublishedPorts {
     pub(crate) console: Option<u16>,

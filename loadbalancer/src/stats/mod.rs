@@ -21,13 +21,13 @@ use self::links::Links;
 // The ports at which browsers reach the console and the site, if not the bound ones.
 pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::snapshot::MonitoredListener;
-use self::snapshot::listener_snapshot;
+use self::snapshot::listener_pool_snapshots;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::body::ProxyBody;
 use crate::error_response::local_response;
 
-/// How long a new balancer waits for backends of every kind before it is ready. Then one kind is
-/// enough.
+/// For this long after its start, a balancer is ready only if both nodes and web apps are usable
+/// (as far as they are configured). Afterwards, either kind is enough.
 const ALL_POOLS_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STYLE: &str = include_str!("style.css");
@@ -36,7 +36,7 @@ const SCRIPT: &str = include_str!("live.js");
 /// Statistics of a balancer.
 #[derive(Debug)]
 pub struct Stats {
-    pools: Vec<MonitoredListener>,
+    listeners: Vec<MonitoredListener>,
     draining: CancellationToken,
     started: Instant,
     host: String,
@@ -45,16 +45,17 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
+    /// Statistics of these listeners. `draining` is cancelled when the balancer starts to shut
+    /// down.
     #[must_use]
     pub(crate) fn new(
-        pools: Vec<MonitoredListener>,
+        listeners: Vec<MonitoredListener>,
         draining: CancellationToken,
         published_ports: PublishedPorts,
         certificates: Certificates,
     ) -> Self {
         Stats {
-            pools,
+            listeners,
             draining,
             started: Instant::now(),
             host: rustix::system::uname()
@@ -69,7 +70,7 @@ impl Stats {
     /// The client listeners, each with its own pool.
     #[must_use]
     pub(crate) fn pools(&self) -> &[MonitoredListener] {
-        &self.pools
+        &self.listeners
     }
 
     /// The current state.
@@ -80,7 +81,11 @@ impl Stats {
             version: env!("CARGO_PKG_VERSION"),
             uptime_s: self.started.elapsed().as_secs(),
             draining: self.draining.is_cancelled(),
-            pools: self.pools.iter().flat_map(listener_snapshot).collect(),
+            pools: self
+                .listeners
+                .iter()
+                .flat_map(listener_pool_snapshots)
+                .collect(),
         }
     }
 
@@ -155,10 +160,10 @@ impl Stats {
 
         // A listener that only serves announced paths has no backends of its own to wait for.
         let (available, unavailable): (Vec<_>, Vec<_>) = self
-            .pools
+            .listeners
             .iter()
-            .filter(|pool| pool.routes.has_default_pool())
-            .partition(|pool| pool.pool.usable_count() > 0);
+            .filter(|listener| listener.routes.has_default_pool())
+            .partition(|listener| listener.pool.usable_count() > 0);
         // After `ALL_POOLS_TIMEOUT`, one kind of backend is enough. Clients of the nodes must not
         // lose every balancer because the web apps are down. If the nodes are down, the web apps
         // can still tell their visitors so.
@@ -170,7 +175,7 @@ impl Stats {
 
         let reasons = unavailable
             .iter()
-            .map(|pool| format!("no usable {} backend\n", pool.pool.kind.as_str()));
+            .map(|listener| format!("no usable {} backend\n", listener.pool.kind.as_str()));
         Some(reasons.collect())
     }
 }

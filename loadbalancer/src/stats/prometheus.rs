@@ -17,7 +17,7 @@ use metrics_exporter_prometheus::formatting::{
 use super::certificates::{CertificateReport, FINDING_CODES};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
-use crate::histogram::BOUNDS_US;
+use crate::histogram::BUCKET_BOUNDS_US;
 
 /// Only the samples of a histogram have a suffix after the name of their metric.
 const NO_SUFFIX: Option<&str> = None;
@@ -193,27 +193,27 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
     let draining = u8::from(snapshot.draining);
     write_sample(&mut out, &name, NO_SUFFIX, &label_set(Vec::new()), draining);
 
-    for (name, kind, help, value) in POOL_METRICS {
+    for (name, kind, help, read_value) in POOL_METRICS {
         let name = write_header(&mut out, name, kind, help);
         for pool in &snapshot.pools {
-            if let Some(value) = value(pool) {
+            if let Some(value) = read_value(pool) {
                 write_sample(
                     &mut out,
                     &name,
                     NO_SUFFIX,
-                    &series_labels(pool, None),
+                    &label_set(pool_labels(pool)),
                     value,
                 );
             }
         }
     }
 
-    for (name, kind, help, value) in BACKEND_METRICS {
+    for (name, kind, help, read_value) in BACKEND_METRICS {
         let name = write_header(&mut out, name, kind, help);
         for pool in &snapshot.pools {
             for backend in &pool.backends {
-                let labels = series_labels(pool, Some(backend));
-                write_sample(&mut out, &name, NO_SUFFIX, &labels, value(backend));
+                let labels = label_set(backend_labels(pool, backend));
+                write_sample(&mut out, &name, NO_SUFFIX, &labels, read_value(backend));
             }
         }
     }
@@ -263,7 +263,8 @@ pub(super) fn render_certificates(report: &CertificateReport) -> String {
     out
 }
 
-/// Names have a metric of their own, because another label would start new series of the others.
+/// Writes an info metric, whose value is always 1, with the name of each backend. As a label on the
+/// other metrics, a name that appears or changes would start new time series.
 fn write_backend_names(out: &mut String, metric: &str, pool: &PoolSnapshot) {
     for (address, name) in &pool.names {
         let mut labels = pool_labels(pool);
@@ -284,19 +285,19 @@ fn pool_labels(pool: &PoolSnapshot) -> Vec<Label> {
     labels
 }
 
-fn series_labels(pool: &PoolSnapshot, backend: Option<&BackendSnapshot>) -> LabelSet {
+fn backend_labels(pool: &PoolSnapshot, backend: &BackendSnapshot) -> Vec<Label> {
     let mut labels = pool_labels(pool);
-    if let Some(backend) = backend {
-        labels.push(Label::new("backend", backend.address.clone()));
-    }
-    label_set(labels)
+    labels.push(Label::new("backend", backend.address.clone()));
+    labels
 }
 
+/// Converts labels to the library's type, which can only be built from a metric's key. The key's
+/// name is unused, and there are no global labels.
 fn label_set(labels: Vec<Label>) -> LabelSet {
     LabelSet::from_key_and_global(&Key::from_parts("", labels), &Default::default())
 }
 
-/// Writes the lines above a metric, and returns its full name.
+/// Writes the `HELP` and `TYPE` lines of a metric, and returns its full name.
 fn write_header(out: &mut String, name: &str, kind: &str, help: &str) -> String {
     let name = format!("quorate_lb_{name}");
     let unit = None;
@@ -318,11 +319,12 @@ fn write_sample(
 }
 
 fn write_duration_histogram(out: &mut String, name: &str, pool: &PoolSnapshot) {
-    let labels = &series_labels(pool, None);
+    let labels = &label_set(pool_labels(pool));
     let (counts, sum_us) = &pool.duration;
-    let total = counts[BOUNDS_US.len()];
+    // The counts are cumulative, so the last bucket (`+Inf`) has the total.
+    let total = counts[BUCKET_BOUNDS_US.len()];
 
-    let bounds = BOUNDS_US
+    let bounds = BUCKET_BOUNDS_US
         .iter()
         .map(|us| micros_to_seconds(*us).to_string());
     for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {

@@ -59,7 +59,8 @@ impl<'a> ServiceStats<'a> {
             .values()
             .filter_map(|backends| InstanceStats::new(backends))
             .collect();
-        // The length puts web-10 after web-9.
+        // Sort by the label without its trailing number, and then by length, so that `web-10` comes
+        // after `web-9`.
         instances.sort_by_key(|instance| {
             (
                 instance.label().trim_end_matches(char::is_numeric),
@@ -70,8 +71,8 @@ impl<'a> ServiceStats<'a> {
         ServiceStats { pools, instances }
     }
 
-    pub(super) fn sum(&self, value: impl Fn(&PoolSnapshot) -> u64) -> u64 {
-        self.pools.iter().map(|pool| value(pool)).sum()
+    pub(super) fn sum(&self, read_counter: impl Fn(&PoolSnapshot) -> u64) -> u64 {
+        self.pools.iter().map(|pool| read_counter(pool)).sum()
     }
 
     /// Number of instances that are up on all their paths.
@@ -84,7 +85,7 @@ impl<'a> ServiceStats<'a> {
 
     /// The most relevant of the instances' last checks: a failed one if there is any. Draining
     /// instances come last, because they get no more requests.
-    pub(super) fn last_check(&self) -> Option<(&InstanceStats<'a>, &'a CheckSnapshot)> {
+    pub(super) fn most_relevant_check(&self) -> Option<(&InstanceStats<'a>, &'a CheckSnapshot)> {
         let checks = self
             .instances
             .iter()
@@ -100,6 +101,7 @@ impl<'a> ServiceStats<'a> {
 impl<'a> InstanceStats<'a> {
     /// Combines the backends that have the same address. `None` if there are none.
     fn new(backends: &[(&'a PoolSnapshot, &'a BackendSnapshot)]) -> Option<InstanceStats<'a>> {
+        // Among backends in equally bad states, choose the one that has been in its state longest.
         let (pool, worst) = backends
             .iter()
             .max_by_key(|(_, backend)| (severity(backend.state), backend.since_ms))?;
@@ -124,8 +126,11 @@ impl<'a> InstanceStats<'a> {
         self.worst_backend.state
     }
 
-    pub(super) fn sum(&self, value: impl Fn(&BackendSnapshot) -> u64) -> u64 {
-        self.backends.iter().map(|backend| value(backend)).sum()
+    pub(super) fn sum(&self, read_counter: impl Fn(&BackendSnapshot) -> u64) -> u64 {
+        self.backends
+            .iter()
+            .map(|backend| read_counter(backend))
+            .sum()
     }
 
     pub(super) fn requests_per_second(&self) -> Vec<u32> {

@@ -20,11 +20,11 @@ use crate::services::RejectionSummary;
 /// A client listener, with its pool and the services that have a path.
 #[derive(Debug)]
 pub(crate) struct MonitoredListener {
-    /// The pool.
+    /// The listener's own backends, which get the requests that match no path of a service.
     pub pool: Arc<Pool>,
     /// Where clients connect.
     pub listen: SocketAddr,
-    /// The services.
+    /// The paths of services, each with its own pool.
     pub routes: Arc<Routes>,
     /// Whether clients use TLS.
     pub is_secure: bool,
@@ -99,7 +99,7 @@ pub struct PoolSnapshot {
     pub(super) is_secure: bool,
     /// The histogram of request durations: cumulative bucket counts, and the sum in microseconds.
     #[serde(skip)]
-    pub(super) duration: ([u64; crate::histogram::BOUNDS_US.len() + 1], u64),
+    pub(super) duration: ([u64; crate::histogram::BUCKET_BOUNDS_US.len() + 1], u64),
 }
 
 impl PoolSnapshot {
@@ -111,10 +111,10 @@ impl PoolSnapshot {
 /// A service that has a path.
 #[derive(Debug, serde::Serialize)]
 pub struct RouteSnapshot {
-    /// The path.
+    /// The URL path that is routed to the service.
     #[serde(rename = "route")]
     pub path: String,
-    /// The service.
+    /// The name of the service.
     pub service: String,
 }
 
@@ -176,7 +176,7 @@ pub struct CheckSnapshot {
 }
 
 /// The pool of a listener, followed by those of its services.
-pub(super) fn listener_snapshot(listener: &MonitoredListener) -> Vec<PoolSnapshot> {
+pub(super) fn listener_pool_snapshots(listener: &MonitoredListener) -> Vec<PoolSnapshot> {
     let default_pool = PoolSnapshot {
         can_have_backends: listener.routes.has_default_pool(),
         is_secure: listener.is_secure,
@@ -186,7 +186,7 @@ pub(super) fn listener_snapshot(listener: &MonitoredListener) -> Vec<PoolSnapsho
         ..pool_snapshot(&listener.pool, listener.listen)
     };
 
-    let routes = listener.routes.table();
+    let routes = listener.routes.routes_longest_first();
     let services = routes.iter().map(|route| PoolSnapshot {
         route: Some(RouteSnapshot {
             path: route.path.to_string(),
@@ -238,7 +238,7 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
             .iter()
             .map(|backend| backend_snapshot(backend))
             .collect(),
-        duration: totals.duration.cumulative(),
+        duration: totals.duration.cumulative_counts_and_sum(),
     }
 }
 

@@ -84,15 +84,14 @@ impl Dialer {
     }
 
     /// Opens a TCP connection, without Nagle's algorithm: small frames must not wait for
-    /// acknowledgements. If the backend disappears during a response, the client learns that within
-    /// a minute.
+    /// acknowledgements.
     ///
     /// # Errors
     /// The error returned by the system.
     pub(crate) async fn connect_tcp(&self) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(self.addr).await?;
         stream.set_nodelay(true)?;
-        // Enable TCP keepalive.
+        // This enables TCP keepalive, which detects a vanished backend within a minute.
         kv_serve::notice_disappearance(&stream);
         Ok(stream)
     }

@@ -2,8 +2,8 @@
 //!
 //! A backend that rejects an upload can respond and close the connection before it has read
 //! everything. Writing the rest then fails, while the response is still in the receive buffer, and
-//! hyper would give up at once. So a failed write never completes: reading finds either the
-//! response or the end of the connection.
+//! hyper would give up at once. This stream therefore leaves a failed write pending, so that hyper
+//! keeps reading until it finds the response or the end of the connection.
 
 use std::io;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ pub(super) struct EarlyResponseStream {
     /// Shared with the sender of the requests.
     pub write_failed: Arc<AtomicBool>,
     /// The pool counts its connections by the references to this.
-    pub _count_token: Arc<()>,
+    pub _connection_counter: Arc<()>,
 }
 
 impl EarlyResponseStream {

@@ -33,14 +33,14 @@ const IDLE_MAX_FOR_WRITES: Duration = Duration::from_millis(500);
 pub(crate) struct Http1Pool {
     dialer: Dialer,
     limits: Limits,
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Vec<PooledConnection>>,
     /// Each connection has a reference to this, so the references besides this one count them.
-    count_token: Arc<()>,
+    connection_counter: Arc<()>,
 }
 
 /// Closes the connection when it is dropped.
 #[derive(Debug)]
-struct Connection {
+struct PooledConnection {
     sender: SendRequest<ReplayBody>,
     write_failed: Arc<AtomicBool>,
     /// When the last response began. The backend's idle timer may have run since then, however long
@@ -51,14 +51,14 @@ struct Connection {
     _task: AbortOnDropHandle<()>,
 }
 
-/// A connection whose response has begun.
+/// A connection that is in use for a response. [`Http1Connection::finish`] returns it to its pool.
 #[derive(Debug)]
 pub(crate) struct Http1Connection {
-    connection: Connection,
+    connection: PooledConnection,
     pool: Arc<Http1Pool>,
 }
 
-impl Connection {
+impl PooledConnection {
     fn is_usable(&self) -> bool {
         self.sender.is_ready() && self.last_response_at.elapsed() < self.reusable_for
     }
@@ -72,19 +72,19 @@ impl Http1Pool {
             dialer,
             limits: *limits,
             idle: Mutex::default(),
-            count_token: Arc::default(),
+            connection_counter: Arc::default(),
         }
     }
 
     /// Number of open connections, idle or in use.
     #[must_use]
     pub(crate) fn connections(&self) -> usize {
-        Arc::strong_count(&self.count_token) - 1
+        Arc::strong_count(&self.connection_counter) - 1
     }
 
     /// Closes the idle connections that cannot be used any more. Call it regularly.
     pub(crate) fn close_expired(&self) {
-        self.idle.lock().retain(Connection::is_usable);
+        self.idle.lock().retain(PooledConnection::is_usable);
     }
 
     /// Sends a request whose body comes from `replay`, and waits for the head of its response. If
@@ -116,6 +116,7 @@ impl Http1Pool {
             Some(Ok(response)) => response,
             Some(Err(error)) => {
                 let upload_interrupted = has_body && connection.write_failed.load(Relaxed);
+                // If a reused connection fails this soon, the backend may have closed it as idle.
                 let may_be_stale = is_reused && sent_at.elapsed() < IDLE_CLOSE_WINDOW;
                 return Err(classify_error(error, may_be_stale, upload_interrupted));
             }
@@ -127,14 +128,14 @@ impl Http1Pool {
             // Some servers stop reading HTTP even if they refuse an upgrade.
             Duration::ZERO
         } else {
-            idle_timeout(response.headers())
+            reusable_duration(response.headers())
         };
 
         let pool = Arc::clone(self);
         Ok((response, Http1Connection { connection, pool }))
     }
 
-    fn take_idle(&self, reuse: ReusePolicy) -> Option<Connection> {
+    fn take_idle(&self, reuse: ReusePolicy) -> Option<PooledConnection> {
         let mut idle = self.idle.lock();
         loop {
             let connection = idle.pop_if(|connection| match reuse {
@@ -148,7 +149,7 @@ impl Http1Pool {
         }
     }
 
-    async fn connect(&self) -> Result<Connection, ConnectError> {
+    async fn connect(&self) -> Result<PooledConnection, ConnectError> {
         let write_failed = Arc::default();
         // A backend may respond and close before it has read the whole request. This wrapper notes
         // the failed write, so that the response can still be read.
@@ -158,7 +159,7 @@ impl Http1Pool {
                 .connect(Alpn::Http1, self.limits.connect_timeout)
                 .await?,
             write_failed: Arc::clone(&write_failed),
-            _count_token: Arc::clone(&self.count_token),
+            _connection_counter: Arc::clone(&self.connection_counter),
         };
 
         let (sender, connection) = http1::Builder::new()
@@ -172,7 +173,7 @@ impl Http1Pool {
             }
         });
 
-        Ok(Connection {
+        Ok(PooledConnection {
             sender,
             write_failed,
             last_response_at: Instant::now(),
@@ -218,6 +219,7 @@ impl Http1Connection {
         }
 
         if idle.len() == self.pool.limits.http1_idle_max {
+            // Close the least recently used connection.
             idle.remove(0);
         }
         idle.push(self.connection);
@@ -249,15 +251,15 @@ fn classify_error(
 }
 
 /// How long a connection may be idle after a response with these headers.
-fn idle_timeout(headers: &HeaderMap) -> Duration {
+fn reusable_duration(headers: &HeaderMap) -> Duration {
     // The response is read as chunked. If the backend meant `Content-Length` instead, the rest of
     // the response would reach the next client (RFC 9112, 6.3).
     if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
         return Duration::ZERO;
     }
 
-    // `tokens` splits the comma-separated values of a header.
-    let announced = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
+    // The backend may announce its own timeout, as in `Keep-Alive: max=100, timeout=2`.
+    let announced_s = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
         let (name, seconds) = parameter.split_once('=')?;
         let seconds = seconds.trim_matches([' ', '"']).parse::<u32>().ok()?;
         name.trim()
@@ -266,7 +268,7 @@ fn idle_timeout(headers: &HeaderMap) -> Duration {
     });
 
     // Use 80% of the backend's timeout, to stop reusing the connection before it is closed.
-    announced.map_or(IDLE_MAX, |seconds| {
+    announced_s.map_or(IDLE_MAX, |seconds| {
         IDLE_MAX.min(Duration::from_millis(800) * seconds)
     })
 }
@@ -285,7 +287,11 @@ mod tests {
             ("timeout=soon, max=1", 4000),
         ] {
             let headers = HeaderMap::from_iter([(KEEP_ALIVE, value.parse().unwrap())]);
-            assert_eq!(idle_timeout(&headers).as_millis(), milliseconds, "{value}");
+            assert_eq!(
+                reusable_duration(&headers).as_millis(),
+                milliseconds,
+                "{value}"
+            );
         }
     }
 }

@@ -9,6 +9,9 @@ use super::*;
 use crate::routes::RouteTarget;
 use crate::services::AnnouncementList;
 
+/// Given as the create revision, this makes an announcement a reservation.
+const RESERVATION: i64 = 0;
+
 struct Fixture {
     list: AnnouncementList,
     updater: RouteUpdater,
@@ -34,13 +37,13 @@ impl Fixture {
     }
 
     /// Replaces all announcements. Each is given as its service, its paths separated by spaces, and
-    /// its create revision; revision 0 stands for a reservation.
+    /// its create revision or [`RESERVATION`].
     fn announce(&mut self, announcements: &[(&str, &str, i64)]) {
         let mut kvs = Vec::new();
         for (index, (service, paths, revision)) in announcements.iter().enumerate() {
             let paths: Vec<&str> = paths.split(' ').collect();
-            let (key, value) = match revision {
-                0 => (
+            let (key, value) = match *revision {
+                RESERVATION => (
                     format!("services/{service}"),
                     serde_json::json!({"path": paths}),
                 ),
@@ -63,8 +66,11 @@ impl Fixture {
     /// The path, service and number of announcements of each route.
     fn route_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for route in self.updater.routes.table() {
-            let instances = self.updater.active[&route.path].instances.borrow().len();
+        for route in self.updater.routes.routes_longest_first() {
+            let instances = self.updater.active_routes[&route.path]
+                .announcements_sender
+                .borrow()
+                .len();
             lines.push(format!("{} {} {instances}", route.path, route.service));
         }
         lines
@@ -85,7 +91,8 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     fixture.announce(&[shop, shop, late, admin]);
     assert_eq!(fixture.route_lines(), ["/admin admin 1", "/ shop 2"]);
 
-    // All its instances have been replaced.
+    // `shop` keeps its path although its instances have been replaced, and `late` now has the
+    // oldest claim.
     fixture.announce(&[late, ("shop", "/", 11)]);
     assert_eq!(fixture.route_lines(), ["/admin admin 0", "/ shop 1"]);
 
@@ -97,7 +104,7 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     );
 
     tokio::time::advance(UNCLAIMED_RETENTION).await;
-    let reserved = ("shop", "/", 0);
+    let reserved = ("shop", "/", RESERVATION);
     fixture.announce(&[late, reserved]);
     assert_eq!(
         fixture.route_lines(),
@@ -128,9 +135,11 @@ fn a_reservation_covers_the_paths_below_it() {
         "a claim covers nothing else"
     );
 
-    // Revision 0 makes these reservations. `stock` keeps its path below `/admin`, because it has a
-    // reservation of its own.
-    let reserved = [("admin", "/admin", 0), ("stock", "/admin/stock", 0)];
+    // `stock` keeps its path below `/admin`, because it has a reservation of its own.
+    let reserved = [
+        ("admin", "/admin", RESERVATION),
+        ("stock", "/admin/stock", RESERVATION),
+    ];
     fixture.announce(&[&announcements[..], &reserved].concat());
     assert_eq!(
         fixture.route_lines(),
@@ -138,7 +147,7 @@ fn a_reservation_covers_the_paths_below_it() {
         "the intruder loses its path at once"
     );
 
-    fixture.announce(&[intruder, stock, ("shop", "/", 0)]);
+    fixture.announce(&[intruder, stock, ("shop", "/", RESERVATION)]);
     assert_eq!(
         fixture.route_lines(),
         ["/ shop 1"],
@@ -151,7 +160,7 @@ fn the_longest_path_wins() {
     let mut fixture = Fixture::new();
     fixture.announce(&[("a", "/", 1), ("b", "/x", 2), ("c", "/x/y", 3)]);
 
-    let table = fixture.updater.routes.table();
+    let table = fixture.updater.routes.routes_longest_first();
     for (request, service) in [("/", "a"), ("/xy", "a"), ("/x/z", "b"), ("/x/y/z", "c")] {
         let Some(RouteTarget::Pool(found)) = fixture.updater.routes.find(request) else {
             panic!("no service for {request}");
@@ -165,7 +174,7 @@ fn the_longest_path_wins() {
 fn conflicting_claim_is_listed_as_rejected_until_the_conflict_ends() {
     let mut fixture = Fixture::new();
     let announcements = [
-        ("admin", "/admin", 0),
+        ("admin", "/admin", RESERVATION),
         ("shop", "/", 1),
         ("late", "/ /admin/login", 2),
     ];
@@ -188,14 +197,18 @@ fn paths_beyond_the_limit_wait_for_room() {
     let mut fixture = Fixture::new();
     let paths: Vec<String> = (0..10_000).map(|index| format!("/p{index:04}")).collect();
 
-    fixture.announce(&[("many", &paths.join(" "), 0)]);
+    fixture.announce(&[("many", &paths.join(" "), RESERVATION)]);
     assert_eq!(fixture.route_lines().len(), ROUTES_MAX);
     assert_eq!(
         fixture.rejection_lines(),
         ["/p1024 /p1025 /p1026 /p1027 /p1028: the balancer has reached the limit of 1024 paths"]
     );
 
-    fixture.announce(&[("many", &paths[1..].join(" "), 0), ("other", "/p9999/x", 1)]);
+    // The first path is withdrawn, so the first waiting path takes its place.
+    fixture.announce(&[
+        ("many", &paths[1..].join(" "), RESERVATION),
+        ("other", "/p9999/x", 1),
+    ]);
     let routes = fixture.route_lines();
     assert_eq!(
         (&*routes[0], &*routes[ROUTES_MAX - 1]),
@@ -208,7 +221,11 @@ fn paths_beyond_the_limit_wait_for_room() {
         "also without a route"
     );
 
-    fixture.announce(&[("many", &paths[2..].join(" "), 0), ("other", "/p0001", 1)]);
+    // A path that another service takes over gets a route ahead of the waiting paths.
+    fixture.announce(&[
+        ("many", &paths[2..].join(" "), RESERVATION),
+        ("other", "/p0001", 1),
+    ]);
     assert_eq!(
         fixture.route_lines()[0],
         "/p0001 other 1",
@@ -216,7 +233,7 @@ fn paths_beyond_the_limit_wait_for_room() {
     );
 }
 
-/// An announcement in the reference model. Revision 0 stands for a reservation.
+/// An announcement in the reference model.
 struct Claim<'a> {
     service: &'a str,
     path: Path,
@@ -227,7 +244,7 @@ struct Claim<'a> {
 /// previous routes.
 fn expected_routes(
     announcements: &[(&str, &str, i64)],
-    before: &BTreeMap<Path, (String, usize)>,
+    previous_routes: &BTreeMap<Path, (String, usize)>,
 ) -> BTreeMap<Path, (String, usize)> {
     let claims: Vec<_> = announcements
         .iter()
@@ -240,17 +257,22 @@ fn expected_routes(
 
     // The lowest rank wins: the current owner, then the oldest claim.
     let rank = |claim: &Claim<'_>| {
-        let is_owner = before
+        let is_owner = previous_routes
             .get(&claim.path)
             .is_some_and(|(owner, _)| owner == claim.service);
         (!is_owner, claim.revision, claim.service.to_owned())
     };
 
     let mut routes = BTreeMap::new();
-    for path in claims.iter().map(|claim| &claim.path).chain(before.keys()) {
+    for path in claims
+        .iter()
+        .map(|claim| &claim.path)
+        .chain(previous_routes.keys())
+    {
+        // The reservation of the longest path that covers this one decides who may claim it.
         let reservation = claims
             .iter()
-            .filter(|claim| claim.revision == 0 && claim.path.covers(path.as_str()))
+            .filter(|claim| claim.revision == RESERVATION && claim.path.covers(path.as_str()))
             .min_by_key(|claim| (std::cmp::Reverse(claim.path.as_str().len()), rank(claim)));
         let is_allowed = |service: &str| reservation.is_none_or(|claim| claim.service == service);
         let allowed = claims
@@ -259,7 +281,7 @@ fn expected_routes(
 
         let winner = allowed.clone().min_by_key(|claim| rank(claim));
         // No time passes in the test, so a path without a claim keeps its route.
-        let previous_owner = before
+        let previous_owner = previous_routes
             .get(path)
             .map(|(owner, _)| owner.as_str())
             .filter(|owner| is_allowed(owner));
@@ -273,11 +295,17 @@ fn expected_routes(
 
 fn arbitrary_announcements() -> impl Strategy<Value = Vec<(&'static str, &'static str, i64)>> {
     let path = prop::sample::select(vec!["/", "/x", "/x/y", "/x/y/z", "/x-y"]);
-    let announcement = (prop::sample::select(vec!["a", "b", "c"]), path, 0..3i64);
+    let announcement = (
+        prop::sample::select(vec!["a", "b", "c"]),
+        path,
+        RESERVATION..3,
+    );
     prop::collection::vec(announcement, 0..6).prop_map(|mut announcements| {
         // A service has one key for reservations.
-        let mut reserving = BTreeSet::new();
-        announcements.retain(|(service, _, revision)| *revision > 0 || reserving.insert(*service));
+        let mut services_with_reservation = BTreeSet::new();
+        announcements.retain(|(service, _, revision)| {
+            *revision != RESERVATION || services_with_reservation.insert(*service)
+        });
         announcements
     })
 }

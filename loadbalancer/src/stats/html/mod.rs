@@ -111,11 +111,14 @@ fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links
 
 fn write_overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
     out.push_str("<nav>");
-    let summaries = snapshot
+    let rejection_summaries = snapshot
         .pools
         .iter()
         .filter_map(|pool| pool.rejections.as_ref());
-    let count: usize = summaries.clone().map(|summary| summary.count).sum();
+    let count: usize = rejection_summaries
+        .clone()
+        .map(|summary| summary.count)
+        .sum();
     if count > 0 {
         let _ = write!(
             out,
@@ -131,12 +134,12 @@ fn write_overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
             write_listener_section(out, pool, links);
         }
         // An empty list of services is shown only if the listener serves nothing else.
-        if pool.kind == Kind::Web && !(pool.can_have_backends && services.is_empty()) {
+        if pool.kind == Kind::Web && (!services.is_empty() || !pool.can_have_backends) {
             write_services_section(out, pool, &services, links);
         }
     }
 
-    for summary in summaries.filter(|summary| !summary.causes.is_empty()) {
+    for summary in rejection_summaries.filter(|summary| !summary.causes.is_empty()) {
         out.push_str("<section id=\"rejected\"><h2>Rejected announcements</h2>\n");
         tables::write_rejections(out, summary);
         out.push_str("</section>\n");
@@ -150,7 +153,7 @@ fn write_services_section(
     links: Links<'_>,
 ) {
     open_section(out, "Services", pool, links);
-    // Otherwise the section of the listener's own backends has these figures.
+    // If the listener has backends of its own, their section already shows these figures.
     if !pool.can_have_backends {
         write_client_figures(out, pool);
     }
@@ -178,7 +181,8 @@ fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_
     let total = pool.backends.len();
     write_figure(out, "usable", &format!("{usable} of {total}"), usable == 0);
     if pool.circuit != "closed" {
-        write_figure(out, "circuit", pool.circuit, true);
+        let is_bad = true;
+        write_figure(out, "circuit", pool.circuit, is_bad);
     }
     for (name, value) in [
         ("requests", pool.requests),
@@ -186,7 +190,7 @@ fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_
         ("not delivered", pool.undelivered),
         ("outcome unknown", pool.broken),
     ] {
-        write_figure(out, name, &format_count(value), false);
+        write_count(out, name, value);
     }
     write_client_figures(out, pool);
     out.push_str("</dl>\n");
@@ -202,18 +206,17 @@ fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_
 fn write_client_figures(out: &mut String, pool: &PoolSnapshot) {
     let Some(clients) = &pool.clients else { return };
 
-    write_figure(
-        out,
-        "client connections",
-        &format_count(clients.connections as u64),
-        false,
-    );
-    write_figure(
+    write_count(out, "client connections", clients.connections as u64);
+    write_count(
         out,
         "rejected",
-        &format_count(pool.rejected + clients.connections_rejected),
-        false,
+        pool.rejected + clients.connections_rejected,
     );
+}
+
+fn write_count(out: &mut String, name: &str, count: u64) {
+    let is_bad = false;
+    write_figure(out, name, &format_count(count), is_bad);
 }
 
 /// Writes a labelled value into the list at the top of a section.
@@ -244,8 +247,8 @@ fn write_service_details(out: &mut String, snapshot: &Snapshot, name: &str) {
     out.push_str("<dl>");
     let up = format!("{} of {}", service.up_count(), service.instances.len());
     write_figure(out, "up", &up, service.up_count() == 0);
-    for (name, value) in tables::COUNTERS {
-        write_figure(out, name, &format_count(service.sum(value)), false);
+    for (name, read_counter) in tables::COUNTERS {
+        write_count(out, name, service.sum(read_counter));
     }
     out.push_str("</dl>\n");
 
@@ -274,6 +277,9 @@ mod tests {
     use crate::upstream::Limits;
 
     const IN_FLIGHT_MAX: usize = 1;
+    // Values for `is_ejected`.
+    const UP: bool = false;
+    const EJECTED: bool = true;
 
     /// The path of a service with one instance, which has had three requests.
     fn route_snapshot(path: &str, is_ejected: bool) -> PoolSnapshot {
@@ -298,7 +304,7 @@ mod tests {
             latency: Duration::ZERO,
             finished_at: Instant::now(),
         });
-        backend.history.lock().sample(3);
+        backend.history.lock().record_total(3);
         if is_ejected {
             backend.record_failure(FailureKind::Connect, &"refused");
         }
@@ -375,8 +381,8 @@ mod tests {
             draining: false,
             pools: vec![
                 listener,
-                route_snapshot("/a", false),
-                route_snapshot("/b", true),
+                route_snapshot("/a", UP),
+                route_snapshot("/b", EJECTED),
             ],
         };
         let links = Links {

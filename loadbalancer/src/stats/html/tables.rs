@@ -13,13 +13,13 @@ use crate::services::{CauseSummary, RejectedPart, RejectionSummary};
 use crate::stats::service::{InstanceStats, ServiceStats};
 use crate::stats::snapshot::{CheckSnapshot, PoolSnapshot};
 
-/// Number of paths and of instances that the row of a service names. Its own page has all.
+/// Number of paths and of instances that are listed in a service's row. Its own page lists all.
 const PATHS_SHOWN_MAX: usize = 4;
 const INSTANCES_SHOWN_MAX: usize = 8;
 /// Number of services without a path that are named.
 const PATHLESS_SHOWN_MAX: usize = 20;
 
-/// A column of counters.
+/// The heading of a column, and the function that reads its counter.
 type Column<T> = (&'static str, fn(&T) -> u64);
 
 /// The counters of a pool.
@@ -154,7 +154,7 @@ fn write_service_row(out: &mut String, name: &str, service: &ServiceStats<'_>) {
         service.sum(|pool| pool.undelivered + pool.rejected),
     );
 
-    let check = service.last_check();
+    let check = service.most_relevant_check();
     let failing_instance = check
         .filter(|(_, check)| !check.good)
         .map(|(instance, _)| instance.label());
@@ -176,13 +176,13 @@ fn write_service_state(out: &mut String, service: &ServiceStats<'_>) {
     };
 
     // Show the worst circuit among the service's paths: open is worse than half open.
-    let tripped = service.pools.iter().filter(|pool| pool.circuit != "closed");
-    if let Some(pool) = tripped.max_by_key(|pool| pool.circuit == "open") {
+    let non_closed_pools = service.pools.iter().filter(|pool| pool.circuit != "closed");
+    if let Some(pool) = non_closed_pools.max_by_key(|pool| pool.circuit == "open") {
         let _ = write!(out, "<small class=\"bad\">circuit {}</small>", pool.circuit);
     }
 }
 
-/// The instances by name. If there are too many, those that are up make room.
+/// Writes the names of the instances. If there are too many, those that are up are omitted first.
 fn write_instance_names(out: &mut String, instances: &[InstanceStats<'_>]) {
     let mut shown: Vec<&InstanceStats<'_>> = instances.iter().collect();
     if shown.len() > INSTANCES_SHOWN_MAX {
@@ -320,8 +320,8 @@ pub(super) fn write_paths(out: &mut String, pools: &[&PoolSnapshot]) {
                 pool.usable,
                 pool.backends.len(),
             );
-            for (label, value) in COUNTERS {
-                write_number_cell(out, label, value(pool));
+            for (label, read_counter) in COUNTERS {
+                write_number_cell(out, label, read_counter(pool));
             }
             out.push_str("</tr>\n");
         }

@@ -42,13 +42,14 @@ pub(super) fn write_rate_chart(out: &mut String, per_second: &[u32]) {
          <polyline points=\""
     );
 
-    let step = f64::from(width) / (history::WINDOW_SECONDS - 1) as f64;
+    let px_per_second = f64::from(width) / (history::WINDOW_SECONDS - 1) as f64;
+    // A history that is shorter than the window is aligned with the right edge.
     let first_second = history::WINDOW_SECONDS.saturating_sub(per_second.len());
     for (i, value) in per_second.iter().enumerate() {
-        let x = (first_second + i) as f64 * step;
+        let x = (first_second + i) as f64 * px_per_second;
         // The y axis points down. A margin of one pixel above and below keeps the line visible.
-        let y =
-            f64::from(height - 1) - f64::from(*value) / f64::from(scale) * f64::from(height - 2);
+        let fraction_of_peak = f64::from(*value) / f64::from(scale);
+        let y = f64::from(height - 1) - fraction_of_peak * f64::from(height - 2);
         let _ = write!(out, "{x:.1},{y:.1} ");
     }
 
