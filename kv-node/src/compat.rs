@@ -1,5 +1,5 @@
-//! Released types that cannot grow, because programs construct them, and the functions that take
-//! them. They convert into [`Settings`]. Nothing else in this crate uses them.
+//! Released types that cannot gain fields, because programs construct them, and the functions that
+//! take them. They convert into [`Settings`]. Nothing else in this crate uses them.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -47,9 +47,9 @@ pub struct Config {
     pub bootstrap: Bootstrap,
     /// Failure domain of this node, such as its rack; empty if unknown.
     pub zone: String,
-    /// Limits for autopilot.
+    /// Limits for autopilot, which promotes learners and replaces failed members.
     pub autopilot: Policy,
-    /// Whether this node leaves its cluster for good when it is stopped.
+    /// Whether this node leaves its cluster permanently when it is stopped.
     pub leave_on_terminate: bool,
     /// Maximum number of learners that clients may add.
     pub max_learners: usize,
@@ -63,8 +63,8 @@ pub struct Config {
     pub corruption_checks: CorruptionChecks,
     /// Time between heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader may be silent before another is elected. One that has died is replaced
-    /// sooner.
+    /// How long a leader may be silent before another is elected. A leader whose process has died
+    /// is replaced sooner.
     pub election_timeout_ms: u64,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
@@ -135,8 +135,8 @@ impl From<Config> for Settings {
 }
 
 impl Args {
-    /// The configuration that these arguments describe. What they leave open about the member is
-    /// taken from its data directory.
+    /// The configuration that these arguments describe. Settings of the member that they omit are
+    /// read from its data directory.
     ///
     /// # Errors
     /// When they contradict each other or a URL is malformed, or a [`Config`] cannot hold one of

@@ -9,14 +9,14 @@
 //! | `lease` | renewals and expiry |
 //! | `monitor` | measures the health of this node and its followers at each tick |
 //! | `probe` | tests the link to another member |
-//! | `leader_transfer` | who should lead |
+//! | `leader_transfer` | decides which member should lead, and transfers the leadership |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `fencing` | finds out whether `recover` has replaced this cluster |
 //! | `duplicates` | keeps a second process with the identity of a member from displacing it |
 //! | `log_survey` | exchanges log summaries, to detect members whose histories have diverged |
 //! | `quorum_check` | tells a starting node whether the other members serve |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
-//! | `releases`, `versions` | the version of the protocol that all members speak |
+//! | `releases`, `versions` | the highest protocol version that all members support |
 //! | `status` | members and their state, as clients and probes see them |
 
 pub(crate) mod bootstrap;

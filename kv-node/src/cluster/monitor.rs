@@ -2,7 +2,7 @@
 //! leader transfer, and drives autopilot.
 //!
 //! Autopilot is the leader's task that promotes learners and replaces failed members; it runs in
-//! `Membership`. The `limits` used here are numbers of ticks.
+//! `Membership`.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -52,19 +52,20 @@ impl HealthMonitor {
     pub(crate) async fn run(self) {
         let mut followed_term = 0;
         let mut low_space_ticks = 0;
-        let transfers = self.network.snapshot_transfers();
+        let snapshot_transfers = self.network.snapshot_transfers();
         let mut chunks_sent = 0;
 
         loop {
             tokio::time::sleep(self.leadership.tick_interval()).await;
 
-            let chunks_before = std::mem::replace(&mut chunks_sent, transfers.chunks_read());
-            let is_sending_snapshot = chunks_sent > chunks_before || transfers.is_verifying();
+            let chunks_before =
+                std::mem::replace(&mut chunks_sent, snapshot_transfers.chunks_read());
+            let is_sending_snapshot =
+                chunks_sent > chunks_before || snapshot_transfers.is_verifying();
             self.membership.tick(is_sending_snapshot);
 
             let sample = self.sample();
-            let is_leader_call_overdue = self.is_leader_call_overdue(&mut followed_term);
-            // Counts consecutive ticks, and returns to 0 once there is space.
+            let is_leader_call_overdue = self.check_for_overdue_leader_call(&mut followed_term);
             low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
 
             let mut progress = self.progress.lock();
@@ -111,14 +112,15 @@ impl HealthMonitor {
     /// for longer while its queue has room, because the followers commit without it.
     fn is_too_stalled_to_lead(&self, progress: &LocalProgress) -> bool {
         let log_stall_max = if self.space.is_log_queue_full() {
-            limits::LEADER_FULL_LOG_STALL
+            limits::LEADER_FULL_QUEUE_STALL_TICKS
         } else {
-            limits::LEADER_LOG_STALL
+            limits::LEADER_LOG_STALL_TICKS
         };
         progress.log_stall_ticks() >= log_stall_max
-            || progress.apply_stall_ticks() >= limits::LEADER_APPLY_STALL
+            || progress.apply_stall_ticks() >= limits::LEADER_APPLY_STALL_TICKS
     }
 
+    /// Publishes whether this node lags so far behind the others that it must reject clients.
     fn set_left_behind(&self, is_behind: bool, sample: &ProgressSample) {
         let left_behind = &self.leadership.serving().left_behind;
         let has_changed = left_behind
@@ -134,8 +136,8 @@ impl HealthMonitor {
     }
 
     /// Whether a call to the leader is overdue. `followed_term` is the term of the last leader that
-    /// this node has followed.
-    fn is_leader_call_overdue(&self, followed_term: &mut u64) -> bool {
+    /// this node has followed. If the leader has changed, updates it and forgets the earlier calls.
+    fn check_for_overdue_leader_call(&self, followed_term: &mut u64) -> bool {
         let serving = self.leadership.serving();
         let term = self.leader_contact.activity().term;
         match self.leadership.current() {
@@ -152,8 +154,8 @@ impl HealthMonitor {
         }
 
         let overdue_after = self.leadership.tick_interval() * limits::OVERDUE_TICKS;
-        // A failed call counts until the leader answers another one, and there may be no other. So
-        // request a read index before the failed call becomes overdue.
+        // A failed call counts as unanswered until the leader answers a later one, and an idle node
+        // makes no later call. So request a read index before the failed call becomes overdue.
         if serving.unanswered_for() > overdue_after / 2 {
             self.read_index.trigger_round();
         }

@@ -1,8 +1,8 @@
 //! Peer repair: a member with damaged blocks fetches the records in them from the other members.
 //!
 //! The record of a revision is the same throughout a history and never changes, so this needs
-//! neither a leader nor a quorum. A node answers as soon as its store is open, even if that is too
-//! damaged for a start: otherwise members that are all damaged would wait for each other.
+//! neither a leader nor a quorum. A node answers as soon as its store is open, even if the store is
+//! too damaged for the node to start. Otherwise, damaged members would wait for each other.
 //!
 //! This module only transports records. `node::maintenance::repair` drives the repair in a running
 //! node, and `startup::running::store` at startup. A peer refuses callers from another cluster, or
@@ -127,12 +127,15 @@ pub(crate) enum RepairOffer {
     /// Only a snapshot, because the peer runs a release before 0.1.3.
     Snapshot,
     /// Records, and a snapshot up to this log index.
-    Both(u64),
+    RecordsAndSnapshot { applied_index: u64 },
 }
 
 impl RepairOffer {
     pub(crate) fn has_records(self) -> bool {
-        matches!(self, RepairOffer::Records | RepairOffer::Both(_))
+        matches!(
+            self,
+            RepairOffer::Records | RepairOffer::RecordsAndSnapshot { .. }
+        )
     }
 
     /// Whether the peer may have a snapshot that reaches `index`.
@@ -142,7 +145,7 @@ impl RepairOffer {
             // A peer before release 0.1.3 does not report its applied index, so its snapshot has to
             // be tried.
             RepairOffer::Snapshot => true,
-            RepairOffer::Both(applied) => applied >= index,
+            RepairOffer::RecordsAndSnapshot { applied_index } => applied_index >= index,
         }
     }
 }
@@ -184,7 +187,7 @@ impl RepairPeers {
                 let with_values = false;
                 let offer = match self.call(&member, Vec::new(), with_values).await {
                     Ok(response) => match response.intact_applied_index {
-                        Some(index) => RepairOffer::Both(index),
+                        Some(applied_index) => RepairOffer::RecordsAndSnapshot { applied_index },
                         None => RepairOffer::Records,
                     },
                     Err(ControlError::Unsupported { .. }) => RepairOffer::Snapshot,
@@ -220,6 +223,7 @@ impl RepairPeers {
                 let Some(next) = response.next.filter(|next| *next > start) else {
                     break;
                 };
+                // Request only the revisions from `next` on.
                 spans.retain(|span| span.end > next);
                 for span in &mut spans {
                     span.start = span.start.max(next);

@@ -17,8 +17,7 @@ const CALL_NAME: &str = "probe";
 /// More than a jumbo frame, so that the probe fails if a link drops large packets. Less than what
 /// TCP sends in its first round trip, so that its size adds no round trip.
 pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
-/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are
-/// promised.
+/// A link that carries a probe of this size in time is fast enough for values of 1 MB.
 pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// A member as the receiver of probes. Any other node at its address rejects them.
@@ -43,9 +42,11 @@ impl ProbeTarget {
         transport: Transport,
         bytes: usize,
     ) -> Result<Duration, Status> {
+        let padding = vec![0; bytes];
         let request = ControlRequest {
             name: CALL_NAME.to_owned(),
-            json: [self.header(), vec![0; bytes]].concat().into(),
+            // Other calls put JSON in this field, but the body of a probe is never parsed as such.
+            json: [self.header(), padding].concat().into(),
         };
 
         let started_at = Instant::now();
@@ -58,6 +59,7 @@ impl ProbeTarget {
         }
     }
 
+    /// The first bytes of a probe, by which the receiver checks that it is the intended target.
     fn header(self) -> Vec<u8> {
         [self.cluster_id, self.member_id]
             .map(u64::to_le_bytes)

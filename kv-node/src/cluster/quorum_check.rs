@@ -1,5 +1,5 @@
-//! Tells a starting node whether the other members serve, so that it sends clients away only if
-//! they have somewhere to go. The check also works before Raft runs, and only runs on demand.
+//! Tells a starting node whether the other members serve, so that it rejects clients only if
+//! another member can serve them. The check also works before Raft runs, and only runs on demand.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -45,20 +45,20 @@ impl QuorumCheck {
     /// Whether another member has just reported that it leads a quorum.
     pub(crate) async fn has_remote_leader(&self) -> bool {
         let mut cached = self.cached.lock().await;
-        if let Some((found, checked_at)) = *cached
+        if let Some((has_leader, checked_at)) = *cached
             && checked_at.elapsed() < RESULT_TTL
         {
-            return found;
+            return has_leader;
         }
 
-        let found = timeout(TIMEOUT, self.query_members())
+        let has_leader = timeout(TIMEOUT, self.ask_if_any_member_leads())
             .await
             .unwrap_or(false);
-        *cached = Some((found, Instant::now()));
-        found
+        *cached = Some((has_leader, Instant::now()));
+        has_leader
     }
 
-    async fn query_members(&self) -> bool {
+    async fn ask_if_any_member_leads(&self) -> bool {
         let identity = block_in_place(|| self.local.lock().identity().clone());
         let Some(cluster_id) = identity.cluster_id else {
             return false;
@@ -74,7 +74,10 @@ impl QuorumCheck {
             responses.push(fetch_report(&self.client, cluster_id, url, TIMEOUT));
         }
         while let Some(response) = responses.next().await {
-            if matches!(response, Ok(Some(report)) if report.has_quorum && report.member_id != identity.node_id)
+            // Only a leader reports `has_quorum`.
+            if let Ok(Some(report)) = response
+                && report.has_quorum
+                && report.member_id != identity.node_id
             {
                 return true;
             }

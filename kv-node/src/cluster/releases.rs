@@ -31,32 +31,33 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct VersionTracker {
     cluster_id: u64,
-    protocol: u32,
+    local_version: u32,
     metrics: RoleWatcher,
     client: ControlClient,
+    /// Enforces prefix quotas, which are suspended while a member does not support them.
     space: SpaceMonitor,
     versions: Arc<Mutex<MemberVersions>>,
     recheck: Arc<Notify>,
 }
 
 impl VersionTracker {
-    /// For a node that speaks this version of the protocol. Knows nothing until
-    /// [`VersionTracker::run`] runs.
+    /// Creates the tracker of a node that speaks `local_version` of the protocol. The versions of
+    /// the other members are unknown until they are polled, see [`VersionTracker::run`].
     pub(crate) fn new(
         cluster_id: u64,
-        protocol: u32,
+        local_version: u32,
         raft: &Raft,
         client: ControlClient,
         space: SpaceMonitor,
     ) -> VersionTracker {
-        space.set_prefix_quotas_suspended(protocol < Feature::PrefixQuotas.min_protocol());
+        space.set_prefix_quotas_suspended(local_version < Feature::PrefixQuotas.min_protocol());
         VersionTracker {
             space,
             cluster_id,
-            protocol,
+            local_version,
             metrics: RoleWatcher::new(raft),
             client,
-            versions: Arc::new(Mutex::new(MemberVersions::new(protocol))),
+            versions: Arc::new(Mutex::new(MemberVersions::new(local_version))),
             recheck: Arc::default(),
         }
     }
@@ -90,8 +91,8 @@ impl VersionTracker {
         lowest != UNKNOWN_VERSION && lowest < feature.min_protocol()
     }
 
-    /// Asks the members now, unless all of them have been asked. A node that has just started knows
-    /// nothing about them.
+    /// Polls the members now, unless the last round included all of them. That matters on a node
+    /// that has just started.
     pub(crate) async fn ensure_polled(&self) {
         let has_polled = {
             let metrics = self.metrics.borrow_watched();
@@ -117,12 +118,14 @@ impl VersionTracker {
         let mut last_leader = None;
         loop {
             let leader = metrics.borrow_and_update().current_leader;
-            let is_new_leader =
-                leader.is_some() && std::mem::replace(&mut last_leader, leader) != leader;
-            if is_new_leader || self.common_version() < self.protocol {
+            let is_new_leader = leader.is_some() && leader != last_leader;
+            if is_new_leader {
+                last_leader = leader;
+            }
+            if is_new_leader || self.common_version() < self.local_version {
                 self.poll_members().await;
             }
-            if self.common_version() < self.protocol {
+            if self.common_version() < self.local_version {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }

@@ -68,8 +68,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// What etcd calls the size of the database. Tools and alerts compare it with the quota, and
-    /// expect it to include the bytes in use, which compressed files do not.
+    /// The value of etcd's `dbSize`. Tools and alerts compare it with the quota, and expect it to
+    /// be at least the bytes in use. The compressed files on disk can be smaller than that.
     pub(crate) fn etcd_db_size_bytes(&self) -> u64 {
         self.db_size_bytes.max(self.db_used_bytes)
     }

@@ -79,16 +79,15 @@ impl MemberVersions {
 mod tests {
     use super::*;
 
-    /// The confirmed and the lowest responding version after rounds with the members 1 and 2, in
-    /// which 0 means no response.
+    const SILENT: u32 = 0;
+
+    /// Returns `(confirmed_version, lowest_responding_version)` after `rounds`. Each round holds
+    /// the versions that the members 1 and 2 report, or `SILENT`.
     fn versions_after(local_version: u32, rounds: &[[u32; 2]]) -> (u32, u32) {
         let mut versions = MemberVersions::new(local_version);
         for round in rounds {
-            versions.record(
-                (1..)
-                    .zip(round.map(|version| (version > 0).then_some(version)))
-                    .collect(),
-            );
+            let [first, second] = round.map(|version| (version != SILENT).then_some(version));
+            versions.record([(1, first), (2, second)].into());
         }
         (
             versions.confirmed_version(1..=2),
@@ -98,9 +97,10 @@ mod tests {
 
     #[test]
     fn upgraded_member_uses_the_old_version_until_all_are_upgraded() {
-        let upgrade = [[2, 2], [0, 2], [3, 2], [3, 0], [3, 3]];
+        let upgrade = [[2, 2], [SILENT, 2], [3, 2], [3, SILENT], [3, 3]];
         for rounds in 1..upgrade.len() {
-            assert_eq!(versions_after(3, &upgrade[..rounds]).0, 2);
+            let (confirmed_version, _) = versions_after(3, &upgrade[..rounds]);
+            assert_eq!(confirmed_version, 2);
         }
         assert_eq!(versions_after(3, &upgrade), (3, 3));
         assert_eq!(versions_after(2, &upgrade), (2, 2));
@@ -109,15 +109,21 @@ mod tests {
     #[test]
     fn the_version_rises_only_if_all_answer_in_one_round() {
         assert_eq!(versions_after(2, &[]), (UNKNOWN_VERSION, 2));
-        assert_eq!(versions_after(2, &[[2, 0], [0, 2]]), (UNKNOWN_VERSION, 2));
-        assert_eq!(versions_after(2, &[[2, 1], [0, 2]]), (1, 2));
+        assert_eq!(
+            versions_after(2, &[[2, SILENT], [SILENT, 2]]),
+            (UNKNOWN_VERSION, 2)
+        );
+        assert_eq!(versions_after(2, &[[2, 1], [SILENT, 2]]), (1, 2));
     }
 
     #[test]
     fn one_answer_lowers_the_version_and_silence_does_not() {
-        assert_eq!(versions_after(2, &[[2, 2], [0, 0]]), (2, 2));
-        assert_eq!(versions_after(2, &[[2, 2], [1, 0]]), (1, 1));
-        assert_eq!(versions_after(2, &[[2, 2], [1, 0], [0, 2]]), (1, 2));
+        assert_eq!(versions_after(2, &[[2, 2], [SILENT, SILENT]]), (2, 2));
+        assert_eq!(versions_after(2, &[[2, 2], [1, SILENT]]), (1, 1));
+        assert_eq!(
+            versions_after(2, &[[2, 2], [1, SILENT], [SILENT, 2]]),
+            (1, 2)
+        );
     }
 
     #[test]

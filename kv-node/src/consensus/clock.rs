@@ -167,14 +167,32 @@ mod tests {
         ]
     }
 
+    #[derive(Debug, Clone, Copy)]
+    struct Timestamp {
+        clock_ms: u64,
+        /// The real time at which the leader issued it.
+        issued_at_ms: u64,
+    }
+
+    /// The term of a log entry, and its timestamp if it has one.
+    type Entry = (u64, Option<Timestamp>);
+
+    fn timestamps(entries: &[Entry]) -> Vec<Timestamp> {
+        entries.iter().filter_map(|(_, stamp)| *stamp).collect()
+    }
+
+    /// The replicated clock once `entries` are applied.
+    fn replicated_ms(entries: &[Entry]) -> Option<u64> {
+        timestamps(entries).iter().map(|stamp| stamp.clock_ms).max()
+    }
+
     proptest! {
         /// Between any two timestamps, the replicated clock never advances by more than the time
         /// that has passed.
         #[test]
         fn clock_never_runs_fast(steps in prop::collection::vec(step(), 1..200)) {
             let (time_ms, monotonic) = manual_clock();
-            // Each entry has a term, and may have a timestamp with the real time of its creation.
-            let mut log: Vec<(u64, Option<(u64, u64)>)> = vec![(1, None)];
+            let mut log: Vec<Entry> = vec![(1, None)];
             let mut leader = 0;
             let mut term = 1;
             // The clock of each node, and how many entries the node has applied.
@@ -189,7 +207,7 @@ mod tests {
                         for _ in 0..entries.min(log.len() - *applied) {
                             let (term, stamp) = log[*applied];
                             *applied += 1;
-                            let replicated = log[..*applied].iter().filter_map(|entry| entry.1).map(|s| s.0).max();
+                            let replicated = replicated_ms(&log[..*applied]);
                             clock.set_applied_term(term);
                             if stamp.is_some() {
                                 clock.apply_timestamp(term, replicated.expect("there is one"));
@@ -202,20 +220,21 @@ mod tests {
                         log.push((term, None));
                     }
                     Step::Stamp => {
-                        if let Some(stamp) = nodes[leader].0.issue_timestamp(term) {
-                            log.push((term, Some((stamp, time_ms.load(Ordering::SeqCst)))));
+                        let (clock, _) = &nodes[leader];
+                        if let Some(clock_ms) = clock.issue_timestamp(term) {
+                            let issued_at_ms = time_ms.load(Ordering::SeqCst);
+                            log.push((term, Some(Timestamp { clock_ms, issued_at_ms })));
                         }
                     }
                     // The store restores the applied state, and Raft starts a new term.
                     Step::Restart(node) => {
-                        let applied = nodes[node].1;
+                        let (_, applied) = nodes[node];
                         let clock = ClusterClock::new(monotonic.clone());
-                        let replicated = log[..applied].iter().filter_map(|entry| entry.1).map(|s| s.0).max();
+                        let replicated = replicated_ms(&log[..applied]);
                         let no_term = 0;
                         clock.apply_timestamp(no_term, replicated.unwrap_or(0));
                         nodes[node] = (clock, applied);
                         if node == leader {
-                            leader = node;
                             term += 1;
                             log.push((term, None));
                         }
@@ -223,12 +242,12 @@ mod tests {
                 }
             }
 
-            let stamps: Vec<(u64, u64)> = log.iter().filter_map(|entry| entry.1).collect();
+            let stamps = timestamps(&log);
             for pair in stamps.windows(2) {
-                let (first, at_first) = pair[0];
-                let (second, at_second) = pair[1];
-                prop_assert!(second >= first, "{stamps:?}");
-                prop_assert!(second - first <= at_second - at_first, "{stamps:?}");
+                let (first, second) = (pair[0], pair[1]);
+                prop_assert!(second.clock_ms >= first.clock_ms, "{stamps:?}");
+                let elapsed_ms = second.issued_at_ms - first.issued_at_ms;
+                prop_assert!(second.clock_ms - first.clock_ms <= elapsed_ms, "{stamps:?}");
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Records in the membership which members have a forked history.
 //!
-//! Such a member rejects the leader, so autopilot would take it for dead, and remove what may be
-//! the last copy of some writes. Its log can only be compared while it runs. The record outlasts
-//! that, as well as restarts and leader changes.
+//! Such a member rejects the leader, so autopilot would consider it dead, and remove what may be
+//! the last copy of some writes. A fork can only be detected while the member runs, so it is stored
+//! in the membership, where it survives the member's shutdown, restarts and leader changes.
 //!
 //! Autopilot is the leader's task that promotes learners and replaces failed members. A member's
 //! history has *forked* if its log conflicts with the cluster's in a way that Raft cannot repair,
@@ -33,8 +33,8 @@ impl Membership {
         None
     }
 
-    /// Stores the result of [`Membership::find_fork_update`]. The caller must have permission to
-    /// change the membership.
+    /// Stores the result of [`Membership::find_fork_update`]. The caller must hold a
+    /// `ChangePermit`.
     pub(super) async fn record_fork(&self, id: u64, member: Member) -> Result<(), ChangeFailure> {
         if member.is_forked {
             tracing::warn!(

@@ -40,9 +40,9 @@ impl HealthTracker {
         }
     }
 
-    /// Records which members respond, and what they have, at `now`, the time of a monotonic clock.
-    /// `term` is the term in which this node leads, or `None` if it does not lead or no quorum
-    /// responds.
+    /// Records the members' state at `now`, the time of a monotonic clock. Each sample holds a
+    /// member's ID, whether it responds, and the position of its log. `term` is the term in which
+    /// this node leads, or `None` if it does not lead or no quorum responds.
     pub(super) fn record(
         &mut self,
         now: Duration,
@@ -50,7 +50,7 @@ impl HealthTracker {
         samples: impl IntoIterator<Item = (u64, bool, ReplicationSample)>,
     ) {
         let elapsed = now.saturating_sub(self.checked_at);
-        let was_paused = elapsed > self.tick * limits::LEADER_PAUSE;
+        let was_paused = elapsed > self.tick * limits::LEADER_PAUSE_TICKS;
         if term.is_none() || term != self.term || was_paused {
             self.members.clear();
         }
@@ -136,7 +136,11 @@ mod tests {
 
     #[test]
     fn starts_over_after_a_new_term_a_lost_quorum_or_a_pause() {
-        for (second, term) in [(4, Some(8)), (4, None), (40, Some(7))] {
+        // Each case is the time and the term of the next check.
+        let new_term = (4, Some(8));
+        let lost_quorum = (4, None);
+        let long_pause = (40, Some(7));
+        for (second, term) in [new_term, lost_quorum, long_pause] {
             let mut health = HealthTracker::new(SECOND / 10);
             for second in 1..=3 {
                 health.record(SECOND * second, Some(7), [sample(1, false)]);

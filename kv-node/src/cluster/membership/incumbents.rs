@@ -28,12 +28,12 @@ impl Membership {
         test_only_bug!("copy-displaces-member" => return None);
         let id = request.node_id;
         let peer = self.roster().peers.remove(&id)?;
-        let listed = &peer.member;
-        if !listed.is_started() || is_same_node(listed, &request.member) {
+        let listed_member = &peer.member;
+        if !listed_member.is_started() || is_same_node(listed_member, &request.member) {
             return None;
         }
 
-        let url = self.network.peer_url(id, listed)?;
+        let url = self.network.peer_url(id, listed_member)?;
         let incumbent = if id == *self.raft.node_id() {
             MemberProcess {
                 url,
@@ -51,7 +51,9 @@ impl Membership {
             // The member is silent, or the sender itself answers the heartbeats, so a failed call
             // means that there is no incumbent. Heartbeats use an open connection, which can lead
             // to the sender even though the listed host name no longer does.
-            self.duplicates.find_listed_process(id, listed).await?
+            self.duplicates
+                .find_listed_process(id, listed_member)
+                .await?
         };
 
         let is_sender = is_same_node(&incumbent.hello.seen.member, &request.member);
@@ -88,8 +90,8 @@ impl Membership {
     }
 }
 
-/// Whether both descriptions have the same name and URLs. A member has no client URLs until it has
-/// announced itself.
+/// Whether an entry in the member list and an announcement have the same name and URLs. An entry
+/// has no client URLs until its member has announced itself.
 fn is_same_node(listed: &Member, announced: &Member) -> bool {
     listed.name == announced.name
         && BTreeSet::from_iter(listed.advertised_urls())

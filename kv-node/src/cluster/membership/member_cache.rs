@@ -14,12 +14,16 @@ use crate::{
 };
 
 /// Passes the members' addresses and the set of voters to the network layer, and saves the members
-/// on disk, so that this node knows whom to ask if its store must be rebuilt.
-pub(crate) async fn run_member_cache(raft: Raft, network: Network, local: Arc<Mutex<LocalNode>>) {
-    let mut metrics = RoleWatcher::new(&raft);
+/// on disk, so that this node can still reach its peers if its store must be rebuilt.
+pub(crate) async fn run_member_cache(
+    raft: Raft,
+    network: Network,
+    local_node: Arc<Mutex<LocalNode>>,
+) {
+    let mut watcher = RoleWatcher::new(&raft);
     loop {
         let (members, voters) = {
-            let metrics = metrics.borrow_and_update();
+            let metrics = watcher.borrow_and_update();
             let membership = metrics.membership_config.membership();
             let members = membership.nodes().map(|(id, member)| (*id, member.clone()));
             (
@@ -31,9 +35,9 @@ pub(crate) async fn run_member_cache(raft: Raft, network: Network, local: Arc<Mu
         // The membership is empty until this node has received one. Keep the saved list until then.
         if !members.is_empty() {
             network.set_members(members.clone(), voters);
-            let local = local.clone();
+            let local_node = local_node.clone();
             let saved = spawn_blocking(move || {
-                local
+                local_node
                     .lock()
                     .update(|identity| identity.set_members(members))
             });
@@ -42,7 +46,7 @@ pub(crate) async fn run_member_cache(raft: Raft, network: Network, local: Arc<Mu
             }
         }
 
-        if metrics.changed().await.is_err() {
+        if watcher.changed().await.is_err() {
             return;
         }
     }

@@ -18,9 +18,9 @@
 //! | `incumbents` | keeps a node from taking the ID or the name of a member that still responds |
 //! | `forked` | records which members have a forked history |
 //! | `moves` | follows members to the addresses that clients have given them |
-//! | `member_cache` | keeps the member list for the network and on disk |
+//! | `member_cache` | passes the member list to the network layer, and saves it on disk |
 //!
-//! A history has forked if it has other committed entries than the cluster's.
+//! A history has forked if its committed entries differ from the cluster's.
 
 mod announce;
 pub(crate) mod autopilot;
@@ -81,7 +81,7 @@ use rules::{Change, PeerState, Roster};
 pub(crate) use announce::{Announcer, JoinRejection};
 
 /// How long a joining node waits for a live member with its name or address to stop responding.
-/// After a node has lost its data, that member is its former self.
+/// If the node has lost its data, that member is the node's own previous identity.
 const NAME_CONFLICT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change waits for the previous one to be committed.
@@ -123,7 +123,7 @@ pub(crate) struct MemberSources {
 
 /// Why a membership change did not succeed.
 enum ChangeFailure {
-    /// Certainly not made: this node does not lead, or another change is in progress.
+    /// The change was not made: this node does not lead, or another change is in progress.
     NotExecuted,
     /// The change may have been made, or may still be.
     Unknown(String),
@@ -132,8 +132,8 @@ enum ChangeFailure {
 /// The right to change the membership. While it is held, there are no other changes.
 struct ChangePermit {
     _guard: OwnedMutexGuard<()>,
-    /// Covers every write that was acknowledged before the permit was requested. openraft's metrics
-    /// do not: they can report an entry as applied only after its client has the response.
+    /// A log index that covers every write acknowledged before the permit was requested. The
+    /// applied index in openraft's metrics does not, because it may be updated after the response.
     read_index: u64,
 }
 
@@ -196,8 +196,8 @@ impl Membership {
 
     /// Admits a node, or updates its name and addresses. `Leader(None)` tells the node to retry.
     async fn admit_as_leader(&self, request: MemberRequest) -> MemberResponse {
-        if !request.speaks.is_compatible() {
-            let remote_versions = request.speaks;
+        let remote_versions = request.speaks;
+        if !remote_versions.is_compatible() {
             let local_versions = ProtocolRange::CURRENT;
             return MemberResponse::Refused(format!(
                 "it supports versions {remote_versions} of the protocol between nodes, but the leader supports {local_versions}: upgrade \
@@ -211,7 +211,8 @@ impl Membership {
             return MemberResponse::Refused(reason);
         }
 
-        let checked_member = self.member(request.node_id);
+        let member_before_check = self.member(request.node_id);
+        // Refuse the request if another running process is already this member.
         if let Some(response) = self.check_incumbent(&request).await {
             return response;
         }
@@ -220,7 +221,7 @@ impl Membership {
             return MemberResponse::Leader(None);
         };
         // Another process may have announced itself as this member in the meantime.
-        if self.member(request.node_id) != checked_member {
+        if self.member(request.node_id) != member_before_check {
             return MemberResponse::Leader(None);
         }
 
@@ -239,7 +240,7 @@ impl Membership {
                 ));
             }
             Some(listed) => {
-                // The cluster decides these two fields, and not the node.
+                // The node reports its name and URLs, but only the leader sets these two fields.
                 member.role = listed.role;
                 member.is_forked = listed.is_forked;
                 let member = listed.with_announcement(member);
@@ -263,8 +264,8 @@ impl Membership {
     }
 
     /// Why a node must not join: a member with its address or name is alive. A machine that lost
-    /// its data also returns with the same name and address, but its former self has stopped
-    /// responding by then, or will soon.
+    /// its data also returns with the same name and address, but its previous process has stopped
+    /// responding or soon will, so this waits before it reports a conflict.
     async fn find_name_conflict(&self, request: &MemberRequest) -> Option<String> {
         let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.silence_timeout());
         loop {
@@ -399,8 +400,8 @@ impl Membership {
             > 1
     }
 
-    /// Whether each started member responds, by ID. Leaves out those that have not been silent for
-    /// long. Without a quorum, it is unknown which members are silent: this node may be the one
+    /// Whether each started member responds, by ID. Omits members that have only just stopped
+    /// responding. Without a quorum, it omits all silent members, because this node may be the one
     /// that is cut off. This node must be the leader.
     pub(crate) fn responsiveness(&self) -> BTreeMap<u64, bool> {
         let roster = self.roster();
@@ -410,7 +411,7 @@ impl Membership {
             .into_iter()
             .filter(|(_, peer)| peer.member.is_started());
 
-        // A new leader has not heard from the others yet.
+        // Require a minimum silence, because a new leader has not heard from any member yet.
         let silent_after = self.silence_timeout();
         let conclusive = started.filter(|(_, peer)| {
             peer.is_responsive || (has_quorum && peer.state_duration >= silent_after)
@@ -420,11 +421,11 @@ impl Membership {
             .collect()
     }
 
-    /// A member that has not responded for longer may be dead. The last response of a live one is
-    /// up to a heartbeat interval and a round trip old, and both may be as long as the election
-    /// timeout allows.
+    /// How long a member may go without a response before it counts as silent. The last response of
+    /// a live member is up to a heartbeat interval and a round trip old, so this limit grows with
+    /// the election timeout, as those do.
     fn silence_timeout(&self) -> Duration {
-        self.leadership.tick_interval() * limits::FOLLOWER_SILENCE
+        self.leadership.tick_interval() * limits::FOLLOWER_SILENCE_TICKS
     }
 
     /// The members as this leader sees them.
@@ -459,11 +460,13 @@ impl Membership {
             // Under load, even a healthy member lacks some entries. It keeps up if they are few and
             // were written recently.
             let keeps_up = match_index(&metrics, *id).is_some_and(|matched| {
-                let is_recent = progress
+                let lacks_only_recent_entries = progress
                     .is_none_or(|progress| progress.is_keeping_up(now, Some(matched), tick));
-                matched >= last_index
-                    || (last_index - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)
+                let missing_entries = last_index.saturating_sub(matched);
+                missing_entries == 0
+                    || (missing_entries <= limits::CAUGHT_UP_ENTRIES && lacks_only_recent_entries)
             });
+            let is_in_sync = is_local || keeps_up;
             let stalled_for = progress.and_then(|progress| progress.stalled_for(tick));
 
             let peer = PeerState {
@@ -471,8 +474,8 @@ impl Membership {
                 has_vote: voters.contains(id),
                 is_responsive,
                 may_be_last_copy: member.is_forked || corrupt_ids.contains(id),
-                is_in_sync: is_local || keeps_up,
-                stalled_for: stalled_for.filter(|_| is_responsive && !is_local && !keeps_up),
+                is_in_sync,
+                stalled_for: stalled_for.filter(|_| is_responsive && !is_in_sync),
                 state_duration,
             };
             (*id, peer)
@@ -491,7 +494,8 @@ fn match_index(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
 }
 
-/// Whether a member has responded to this leader in this time. Always `true` for the leader itself.
+/// Whether a member has responded to this leader within `silence_timeout`. Always `true` for the
+/// leader itself.
 fn has_responded(metrics: &RaftMetrics<TypeConfig>, id: u64, silence_timeout: Duration) -> bool {
     let last_ack = metrics.heartbeat.as_ref().and_then(|acks| acks.get(&id));
     id == metrics.id || matches!(last_ack, Some(Some(acked)) if acked.elapsed() < silence_timeout)

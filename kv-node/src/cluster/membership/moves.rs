@@ -2,8 +2,8 @@
 //!
 //! An update comes before the move: the node still runs at its former address, perhaps for days.
 //! The membership keeps that address ([`Member::former_peer_urls`]) until the leader has found the
-//! node at the new one. Every node looks for it, because there may be no leader until they have
-//! found each other.
+//! node at the new one. Followers search for the node too, because a leader may only be elected
+//! once the members have found each other.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ impl Membership {
     /// Tells `network` where the members that are moving respond. The leader also completes their
     /// moves.
     pub(super) async fn track_moves(self, network: Network) {
-        let mut metrics = RoleWatcher::new(&self.raft);
+        let mut watcher = RoleWatcher::new(&self.raft);
         loop {
             let moving: Vec<(u64, Member)> = {
-                let metrics = metrics.borrow_and_update();
+                let metrics = watcher.borrow_and_update();
                 let members = metrics.membership_config.membership().nodes();
                 let moving = members.filter(|(_, member)| member.is_moving());
                 moving.map(|(id, member)| (*id, member.clone())).collect()
@@ -41,7 +41,7 @@ impl Membership {
                 )
                 .await;
                 tokio::time::sleep(SEARCH_INTERVAL).await;
-            } else if metrics.changed().await.is_err() {
+            } else if watcher.changed().await.is_err() {
                 return;
             }
         }
@@ -73,8 +73,8 @@ impl Membership {
         }
     }
 
-    /// Drops the former addresses of a member. If that fails, it is still moving, and is found
-    /// again.
+    /// Drops the former addresses of a member. If that fails, the member still counts as moving,
+    /// so the next search tries again.
     async fn complete_move(&self, id: u64, member: &Member) {
         let Some(_permit) = self.acquire_change_permit().await else {
             return;

@@ -8,13 +8,13 @@
 //! history has *forked* if its log conflicts with the cluster's in a way that Raft cannot repair,
 //! for example after disks were rolled back.
 
-use kv_proto::cluster::Next;
+use kv_proto::cluster::Next as PlannedAction;
 use serde::{Deserialize, Serialize};
 
 /// The state of the membership. Ids are hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutopilotReport {
-    /// The cluster.
+    /// The ID of the cluster.
     pub cluster_id: String,
     /// The leader, which made this report.
     pub leader: String,
@@ -24,11 +24,11 @@ pub struct AutopilotReport {
     pub healthy: bool,
     /// How many more voters may fail before the quorum is lost.
     pub failure_tolerance: i64,
-    /// `--min-voters`.
+    /// The value of `--min-voters`.
     pub min_voters: usize,
-    /// `--max-voters`.
+    /// The value of `--max-voters`.
     pub max_voters: usize,
-    /// `--reap-after`; 0: never.
+    /// How long a member must have failed before it is removed (`--reap-after`); 0 means never.
     pub reap_after_ms: u64,
     /// The members, sorted by ID.
     pub members: Vec<MemberReport>,
@@ -37,7 +37,8 @@ pub struct AutopilotReport {
 }
 
 impl AutopilotReport {
-    /// The report for clients, in which the health of a member says whether it is stalled.
+    /// Converts the report into its form for clients: replaces each `is_stalled` flag with
+    /// [`MemberHealth::Stalled`].
     pub(crate) fn mark_stalled_members(mut self) -> AutopilotReport {
         for member in &mut self.members {
             if std::mem::take(&mut member.is_stalled) {
@@ -55,7 +56,7 @@ pub struct MemberReport {
     pub id: String,
     /// The member's name; empty until it has started once.
     pub name: String,
-    /// `--zone`.
+    /// The member's failure domain (`--zone`).
     pub zone: String,
     /// The member's role.
     pub role: Role,
@@ -73,7 +74,7 @@ pub struct MemberReport {
     /// leader.
     pub for_ms: u64,
     /// What autopilot will do with the member if nothing changes; `None` if it has no plan for it.
-    pub next: Option<Next>,
+    pub next: Option<PlannedAction>,
 }
 
 /// The role of a member.

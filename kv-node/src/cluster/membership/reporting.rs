@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv_proto::cluster::Next;
+use kv_proto::cluster::Next as PlannedAction;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Roster {
     }
 
     /// What autopilot will do with a member if nothing changes.
-    fn predict_action(&self, id: u64) -> Option<Next> {
+    fn predict_action(&self, id: u64) -> Option<PlannedAction> {
         let peer = &self.peers[&id];
         match Self::member_health(peer) {
             MemberHealth::Silent => Some(self.predict_for_failed(id)),
@@ -51,7 +51,7 @@ impl Roster {
             MemberHealth::CatchingUp
                 if !peer.has_vote && peer.member.role != MemberRole::Learner =>
             {
-                Some(Next {
+                Some(PlannedAction {
                     action: "promote".to_owned(),
                     in_ms: None,
                     by: None,
@@ -59,12 +59,14 @@ impl Roster {
                 })
             }
             MemberHealth::Healthy => match self.next_action() {
-                Some(AutopilotAction::Promote { ids }) if ids.contains(&id) => Some(Next {
-                    action: "promote".to_owned(),
-                    in_ms: Some(0),
-                    by: None,
-                    why: None,
-                }),
+                Some(AutopilotAction::Promote { ids }) if ids.contains(&id) => {
+                    Some(PlannedAction {
+                        action: "promote".to_owned(),
+                        in_ms: Some(0),
+                        by: None,
+                        why: None,
+                    })
+                }
                 None if !peer.has_vote && peer.member.role == MemberRole::Joined => {
                     self.predict_for_spare_learner()
                 }
@@ -74,12 +76,12 @@ impl Roster {
         }
     }
 
-    /// What a learner that has caught up waits for, if it only lacks a second one to keep the
-    /// number of voters odd.
-    fn predict_for_spare_learner(&self) -> Option<Next> {
+    /// The prediction for a learner that has caught up, but can only be promoted together with a
+    /// second one, so that the number of voters stays odd. `None` if there is no room for two.
+    fn predict_for_spare_learner(&self) -> Option<PlannedAction> {
         let voters = self.peers.values().filter(|peer| peer.has_vote).count();
         let has_room_for_two = voters % 2 == 1 && voters + 2 <= self.policy.max_voters;
-        (has_room_for_two && self.is_healthy()).then(|| Next {
+        (has_room_for_two && self.is_healthy()).then(|| PlannedAction {
             action: "promote".to_owned(),
             in_ms: None,
             by: None,
@@ -91,20 +93,21 @@ impl Roster {
     }
 
     /// What autopilot will decide if the member remains silent or stalled.
-    fn predict_for_failed(&self, id: u64) -> Next {
-        let keep = |reason: KeepReason| Next {
+    fn predict_for_failed(&self, id: u64) -> PlannedAction {
+        let keep = |reason: KeepReason| PlannedAction {
             action: "keep".to_owned(),
             in_ms: None,
             by: None,
             why: Some(reason.to_string()),
         };
-        let Some(due_after) = self.removal_timeout(id) else {
+        let Some(removal_timeout) = self.removal_timeout(id) else {
             return keep(KeepReason::ReapingIsOff);
         };
 
-        // Advance the time of all failed members until this one is due.
+        // Simulate the roster at the time when this member's removal is due, assuming that all
+        // failed members stay failed.
         let mut future_roster = self.clone();
-        let wait = due_after.saturating_sub(self.peers[&id].failed_for());
+        let wait = removal_timeout.saturating_sub(self.peers[&id].failed_for());
         for peer in future_roster
             .peers
             .values_mut()
@@ -123,7 +126,7 @@ impl Roster {
             Ok(_) => None,
             Err(reason) => return keep(reason),
         };
-        Next {
+        PlannedAction {
             action: if replacement_id.is_some() {
                 "replace"
             } else {

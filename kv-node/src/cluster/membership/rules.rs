@@ -111,8 +111,8 @@ pub(crate) struct PeerState {
     pub may_be_last_copy: bool,
     /// Whether the member's log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
-    /// For how long the member has stored nothing, if it responds, lacks entries, and that has
-    /// lasted too long.
+    /// For how long the member has been stalled: it responds and lacks entries, but stores none of
+    /// them. `None` until that has lasted for `limits::FOLLOWER_STALL_TICKS`.
     pub stalled_for: Option<Duration>,
     /// For how long the member has been responding or silent, as seen by this leader.
     pub state_duration: Duration,
@@ -175,7 +175,7 @@ impl Roster {
             Change::Update { id, peer_urls } => {
                 self.peers.get(id).ok_or(Refusal::NotFound)?;
                 check_urls(peer_urls)?;
-                self.check_urls_unused(peer_urls, Some(*id))
+                self.check_urls_unused_except(peer_urls, Some(*id))
             }
             Change::Promote { id } => self.check_promote(*id),
             Change::Leave { id } => self.plan_leave(*id).map(|_| ()),
@@ -191,18 +191,18 @@ impl Roster {
         check_urls(peer_urls)?;
 
         if !is_learner {
-            let (voter_count, started) = self.count_voters(None);
+            let (voter_count, started_count) = self.count_voters_except(None);
             // A cluster with one member is exempt, or it could never get a second one.
-            let is_second_member = started == 1 && voter_count == 1;
-            if !is_second_member && started < quorum_size(voter_count + 1) {
+            let is_second_member = started_count == 1 && voter_count == 1;
+            if !is_second_member && started_count < quorum_size(voter_count + 1) {
                 return Err(Refusal::NotEnoughStarted);
             }
 
-            let responsive = self
+            let responsive_voters = self
                 .peers
                 .values()
                 .filter(|peer| peer.counts_as_voter() && peer.is_responsive);
-            if !is_second_member && responsive.count() < quorum_size(voter_count + 1) {
+            if !is_second_member && responsive_voters.count() < quorum_size(voter_count + 1) {
                 return Err(Refusal::Unhealthy);
             }
         }
@@ -210,7 +210,7 @@ impl Roster {
         if self.peers.contains_key(&new_id) {
             return Err(Refusal::IdExists);
         }
-        self.check_urls_unused(peer_urls, None)?;
+        self.check_urls_unused_except(peer_urls, None)?;
 
         let added_learners = self
             .peers
@@ -228,8 +228,8 @@ impl Roster {
             return Ok(());
         }
 
-        let (voter_count, started) = self.count_voters(Some(id));
-        if started < quorum_size(voter_count) {
+        let (voter_count, started_count) = self.count_voters_except(Some(id));
+        if started_count < quorum_size(voter_count) {
             return Err(Refusal::NotEnoughStarted);
         }
 
@@ -259,15 +259,19 @@ impl Roster {
             return Err(Refusal::LearnerNotReady);
         }
 
-        let (voter_count, started) = self.count_voters(None);
+        let (voter_count, started_count) = self.count_voters_except(None);
         // The learner will count as one more voter, and has been started.
-        if started + 1 < quorum_size(voter_count + 1) {
+        if started_count + 1 < quorum_size(voter_count + 1) {
             return Err(Refusal::NotEnoughStarted);
         }
         Ok(())
     }
 
-    fn check_urls_unused(&self, peer_urls: &[String], except: Option<u64>) -> Result<(), Refusal> {
+    fn check_urls_unused_except(
+        &self,
+        peer_urls: &[String],
+        except: Option<u64>,
+    ) -> Result<(), Refusal> {
         let others = self.peers.iter().filter(|(id, _)| Some(**id) != except);
         let mut used_urls = others.flat_map(|(_, peer)| &peer.member.peer_urls);
         if used_urls.any(|url| peer_urls.contains(url)) {
@@ -278,7 +282,7 @@ impl Roster {
 
     /// The number of voters as seen by clients, and how many of them have been started. The member
     /// `except` is not counted.
-    fn count_voters(&self, except: Option<u64>) -> (usize, usize) {
+    fn count_voters_except(&self, except: Option<u64>) -> (usize, usize) {
         let others = self.peers.iter().filter(|(id, _)| Some(**id) != except);
         let voters: Vec<&PeerState> = others
             .map(|(_, peer)| peer)
@@ -316,9 +320,15 @@ mod tests {
         vec![format!("http://n{id}:2380")]
     }
 
-    /// `v`: voter, `d`: dead voter, `p`: member added as a voter but not started, `w`: member added
-    /// as a voter that has no vote yet, `l`: learner, `b`: learner that is behind, `j`: learner
-    /// that joined through `--join`.
+    /// Builds a roster with one member for each letter. Its ID is the position of the letter.
+    ///
+    /// - `v`: voter
+    /// - `d`: dead voter
+    /// - `p`: member added as a voter, but not started
+    /// - `w`: member added as a voter, which has no vote yet
+    /// - `l`: learner
+    /// - `b`: learner that is behind
+    /// - `j`: learner that joined through `--join`
     fn parse_roster(kinds: &str) -> Roster {
         let peers = kinds.chars().enumerate().map(|(id, kind)| {
             let role = match kind {
@@ -354,18 +364,18 @@ mod tests {
         }
     }
 
-    fn add(is_learner: bool) -> Change {
+    fn add_member(role: MemberRole) -> Change {
         Change::Add {
             peer_urls: url(99),
-            is_learner,
+            is_learner: role == MemberRole::Learner,
         }
     }
 
     #[test]
     fn changes_are_checked_as_in_etcd() {
         use Refusal::*;
-        let voter = add(false);
-        let learner = add(true);
+        let add_voter = add_member(MemberRole::Voter);
+        let add_learner = add_member(MemberRole::Learner);
         let promote = |id| Change::Promote { id };
         let remove = |id| Change::Remove { id };
         let update = |id, url_id| Change::Update {
@@ -374,17 +384,17 @@ mod tests {
         };
 
         for (kinds, change, expected) in [
-            ("v", voter.clone(), Ok(())),
-            ("vp", voter.clone(), Err(NotEnoughStarted)),
-            ("vvp", voter.clone(), Err(NotEnoughStarted)),
-            ("vvvp", voter.clone(), Ok(())),
-            ("vvvvd", voter.clone(), Ok(())),
-            ("vvvdd", voter.clone(), Err(Unhealthy)),
-            ("vvd", voter.clone(), Err(Unhealthy)),
-            ("vvd", learner.clone(), Ok(())),
-            ("vvvj", voter.clone(), Ok(())),
-            ("vl", learner.clone(), Err(TooManyLearners)),
-            ("vjj", learner.clone(), Ok(())),
+            ("v", add_voter.clone(), Ok(())),
+            ("vp", add_voter.clone(), Err(NotEnoughStarted)),
+            ("vvp", add_voter.clone(), Err(NotEnoughStarted)),
+            ("vvvp", add_voter.clone(), Ok(())),
+            ("vvvvd", add_voter.clone(), Ok(())),
+            ("vvvdd", add_voter.clone(), Err(Unhealthy)),
+            ("vvd", add_voter.clone(), Err(Unhealthy)),
+            ("vvd", add_learner.clone(), Ok(())),
+            ("vvvj", add_voter.clone(), Ok(())),
+            ("vl", add_learner.clone(), Err(TooManyLearners)),
+            ("vjj", add_learner.clone(), Ok(())),
             ("v", update(0, 1), Ok(())),
             ("vv", update(0, 1), Err(PeerUrlsExist)),
             ("vv", update(0, 0), Ok(())),
@@ -413,7 +423,8 @@ mod tests {
             );
         }
 
-        assert_eq!(parse_roster("v").check(&voter, 0), Err(IdExists));
+        let used_id = 0;
+        assert_eq!(parse_roster("v").check(&add_voter, used_id), Err(IdExists));
         let duplicate_url = Change::Add {
             peer_urls: url(0),
             is_learner: false,

@@ -28,11 +28,13 @@ pub(crate) struct WriteSample {
 /// The recent waits for one disk.
 #[derive(Default)]
 pub(super) struct DiskProgress {
-    tick: Duration,
+    tick_interval: Duration,
     /// The shortest waits that count as slow, and as stalled.
     slow_threshold: Duration,
     stall_threshold: Duration,
+    /// [`WriteSample::completed`] at the previous tick.
     completed: u64,
+    /// The consecutive ticks at which work waited and nothing was written.
     stalled_ticks: u32,
     /// The total time of the long waits, minus one tick for each tick with a quick write. A wait is
     /// long if it reaches `slow_threshold`.
@@ -45,24 +47,24 @@ pub(super) struct DiskProgress {
 
 impl DiskProgress {
     pub(super) fn new(
-        tick: Duration,
+        tick_interval: Duration,
         slow_threshold: Duration,
         stall_threshold: Duration,
     ) -> DiskProgress {
         DiskProgress {
-            tick,
+            tick_interval,
             slow_threshold,
             stall_threshold,
             ..DiskProgress::default()
         }
     }
 
+    /// Records one tick. A wait is classified as long or quick at the tick at which it ends.
     pub(super) fn tick(&mut self, writes: WriteSample) {
-        let has_written =
-            std::mem::replace(&mut self.completed, writes.completed) != writes.completed;
-        let waited = self.tick * self.stalled_ticks;
-        self.since_long_wait += self.tick;
-        // Counts the consecutive ticks at which work waits and nothing is written.
+        let has_written = writes.completed != self.completed;
+        self.completed = writes.completed;
+        let waited = self.tick_interval * self.stalled_ticks;
+        self.since_long_wait += self.tick_interval;
         self.stalled_ticks = next_streak(self.stalled_ticks, writes.is_pending && !has_written);
         if self.stalled_ticks > 0 {
             return;
@@ -71,12 +73,12 @@ impl DiskProgress {
         // A quick write shows that the disk has recovered. Idle time does not, so it takes longer
         // to clear the long waits.
         let reset_after = if has_written {
-            limits::DISK_RESET
+            limits::DISK_WAITS_RESET_AFTER
         } else {
-            limits::IDLE_DISK_RESET
+            limits::IDLE_DISK_WAITS_RESET_AFTER
         };
         // Require two ticks, because even the quickest write can span one.
-        if waited >= self.slow_threshold.max(2 * self.tick) {
+        if waited >= self.slow_threshold.max(2 * self.tick_interval) {
             self.excess_wait = limits::DISK_EXCESS_MAX.min(self.excess_wait + waited);
             self.long_waits = self.long_waits.saturating_add(1);
             self.last_long_wait = waited;
@@ -84,7 +86,7 @@ impl DiskProgress {
         } else if self.since_long_wait > reset_after {
             self.excess_wait = Duration::ZERO;
         } else if has_written {
-            self.excess_wait = self.excess_wait.saturating_sub(self.tick);
+            self.excess_wait = self.excess_wait.saturating_sub(self.tick_interval);
         }
 
         if self.excess_wait.is_zero() {
@@ -102,7 +104,7 @@ impl DiskProgress {
             && self.excess_wait >= limits::DISK_SLOW_EXCESS;
         let usual_wait = is_slow.then_some(self.last_long_wait);
 
-        let current_wait = self.tick * self.stalled_ticks;
+        let current_wait = self.tick_interval * self.stalled_ticks;
         // A slow disk only counts as stalled if it takes twice as long as it usually does.
         let is_stalled =
             current_wait >= self.stall_threshold.max(2 * usual_wait.unwrap_or_default());
@@ -118,8 +120,8 @@ impl DiskProgress {
 mod tests {
     use super::*;
 
-    /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.`
-    /// no work.
+    /// Feeds one tick for each character to the log's disk: at `w` a write completes, at `-` a
+    /// write waits, and at `.` the disk is idle. A tick is 100 ms.
     fn slow_and_stalled_ms_after(ticks: &str) -> (Option<u64>, Option<u64>) {
         let mut disk = DiskProgress::new(
             Duration::from_millis(100),

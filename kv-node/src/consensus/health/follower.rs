@@ -1,8 +1,8 @@
 //! Whether a follower's log keeps up with the leader's. Has no I/O and no clock.
 //!
-//! Heartbeats cannot tell, because they are answered without the disk. Nor can the number of
-//! entries that a follower lacks: in a quiet cluster, one whose disk is full stays a few entries
-//! behind for good. So this module measures time.
+//! Heartbeats do not show this, because they are answered without disk access. Nor does the number
+//! of entries that a follower lacks: in a quiet cluster, a follower with a full disk stays only a
+//! few entries behind indefinitely. So this module measures time.
 //!
 //! The limits are counted in *ticks*; a tick is a tenth of the election timeout.
 
@@ -87,12 +87,13 @@ impl FollowerProgress {
         } else {
             self.caught_up_as_of
         };
-        caught_up_as_of.is_some_and(|at| now.saturating_sub(at) <= tick * limits::FOLLOWER_LAG)
+        caught_up_as_of
+            .is_some_and(|at| now.saturating_sub(at) <= tick * limits::FOLLOWER_LAG_TICKS_MAX)
     }
 
     /// For how long the follower has been stalled, if it is.
     pub(crate) fn stalled_for(&self, tick: Duration) -> Option<Duration> {
-        (self.stuck_for >= tick * limits::FOLLOWER_STALL).then_some(self.stuck_for)
+        (self.stuck_for >= tick * limits::FOLLOWER_STALL_TICKS).then_some(self.stuck_for)
     }
 }
 
@@ -102,27 +103,34 @@ mod tests {
 
     const TICK: Duration = Duration::from_millis(100);
     const STEP: Duration = Duration::from_millis(250);
+    const LAST_STEP: u32 = 80;
 
     /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s.
-    /// `sample_at` returns the state at each of the 80 steps, and whether the member responds. In
-    /// it, `step / 80` is 1 at the last step only.
+    /// `sample_at` returns the state at each step, and whether the member responds.
     fn simulate(sample_at: impl Fn(u64) -> (ReplicationSample, bool)) -> (bool, Option<u64>) {
-        let mut progress = FollowerProgress::new(Duration::ZERO, sample_at(0).0);
-        for step in 1..=80 {
+        let (first_sample, _) = sample_at(0);
+        let mut progress = FollowerProgress::new(Duration::ZERO, first_sample);
+        for step in 1..=LAST_STEP {
             let (sample, responds) = sample_at(step.into());
-            progress.record(STEP * step, STEP * u32::from(responds), sample);
+            let responded_for = if responds { STEP } else { Duration::ZERO };
+            progress.record(STEP * step, responded_for, sample);
         }
 
+        let (last_sample, _) = sample_at(LAST_STEP.into());
         (
-            progress.is_keeping_up(STEP * 80, sample_at(80).0.matched, TICK),
+            progress.is_keeping_up(STEP * LAST_STEP, last_sample.matched, TICK),
             progress.stalled_for(TICK).map(|time| time.as_secs()),
         )
     }
 
-    fn replication(matched: u64, last: u64) -> ReplicationSample {
+    fn one_at_last_step(step: u64) -> u64 {
+        u64::from(step == u64::from(LAST_STEP))
+    }
+
+    fn replication(matched: u64, leader_last_index: u64) -> ReplicationSample {
         ReplicationSample {
             matched: Some(matched),
-            leader_last_index: Some(last),
+            leader_last_index: Some(leader_last_index),
             is_receiving_snapshot: false,
         }
     }
@@ -131,7 +139,7 @@ mod tests {
     fn a_member_keeps_up_with_an_idle_leader_and_half_a_second_behind_a_busy_one() {
         assert_eq!(simulate(|_| (replication(7, 7), true)), (true, None));
         assert_eq!(
-            simulate(|step| (replication(7, 7 + step / 80), true)),
+            simulate(|step| (replication(7, 7 + one_at_last_step(step)), true)),
             (true, None)
         );
         assert_eq!(
@@ -144,7 +152,7 @@ mod tests {
     fn a_single_missing_entry_stalls_a_member_until_it_stores_something() {
         assert_eq!(simulate(|_| (replication(7, 8), true)), (false, Some(20)));
         assert_eq!(
-            simulate(|step| (replication(7 + step / 80, 8), true)),
+            simulate(|step| (replication(7 + one_at_last_step(step), 8), true)),
             (true, None)
         );
 

@@ -46,11 +46,11 @@ limits! {
     /// Work that has been overdue for this long can justify a leader transfer.
     FAULT_CONFIRMATION_TICKS = ELECTION_TICKS / 2;
     /// A leader whose log has stored nothing transfers the leadership.
-    LEADER_LOG_STALL = 3 * ELECTION_TICKS;
+    LEADER_LOG_STALL_TICKS = 3 * ELECTION_TICKS;
     /// A leader whose log has stored nothing, and has a full queue, transfers the leadership.
-    LEADER_FULL_LOG_STALL = ELECTION_TICKS;
+    LEADER_FULL_QUEUE_STALL_TICKS = ELECTION_TICKS;
     /// A leader that has applied no committed entry transfers the leadership.
-    LEADER_APPLY_STALL = 2 * ELECTION_TICKS;
+    LEADER_APPLY_STALL_TICKS = 2 * ELECTION_TICKS;
     /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
     /// have filled up too can report that.
     LEADER_LOW_SPACE = ELECTION_TICKS;
@@ -59,24 +59,24 @@ limits! {
     /// writes.
     UNANSWERED_TICKS = 3 * ELECTION_TICKS;
     /// A member that has stored nothing while the others commit stops serving clients.
-    LOG_STALL = ELECTION_TICKS * 5 / 2;
+    LOG_STALL_TICKS = ELECTION_TICKS * 5 / 2;
     /// A member that stores entries this long after their commit stops serving clients.
-    LOG_DELAY = 5 * ELECTION_TICKS;
+    LOG_DELAY_TICKS_MAX = 5 * ELECTION_TICKS;
     /// A member that has fallen behind serves again once it stores entries within this time.
-    CAUGHT_UP = ELECTION_TICKS;
+    CAUGHT_UP_DELAY_TICKS_MAX = ELECTION_TICKS;
     /// A member that has applied no committed entry is not ready, and stops serving clients if it
     /// is a follower.
     APPLY_STALL = 10 * ELECTION_TICKS;
 
     /// For autopilot, a follower that has answered no heartbeat is unreachable.
-    FOLLOWER_SILENCE = ELECTION_TICKS * 3 / 5;
+    FOLLOWER_SILENCE_TICKS = ELECTION_TICKS * 3 / 5;
     /// For autopilot, a follower keeps up if it has all that the leader had this long ago.
-    FOLLOWER_LAG = 2 * ELECTION_TICKS;
+    FOLLOWER_LAG_TICKS_MAX = 2 * ELECTION_TICKS;
     /// For autopilot, a follower that responds, but has stored none of its missing entries, is
     /// stalled.
-    FOLLOWER_STALL = 5 * ELECTION_TICKS;
+    FOLLOWER_STALL_TICKS = 5 * ELECTION_TICKS;
     /// For autopilot, a leader that was paused for this long knows nothing about its followers.
-    LEADER_PAUSE = 5 * ELECTION_TICKS;
+    LEADER_PAUSE_TICKS = 5 * ELECTION_TICKS;
 
     /// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
     PROBE_TIMEOUT_TICKS = ELECTION_TICKS / 2;
@@ -151,34 +151,35 @@ pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
 
 // The remaining limits filter out noise, and are too detailed for the manual.
 
-/// A disk is slow after this many long waits, if they exceed the time of its quick writes by
-/// [`DISK_SLOW_EXCESS`].
+/// A disk is slow once it has had this many long waits, and has reached [`DISK_SLOW_EXCESS`].
 pub(crate) const DISK_SLOW_WAITS: u32 = 3;
+/// The excess of a slow disk. The excess is the total time of a disk's long waits, minus the time
+/// of its quick writes.
 pub(crate) const DISK_SLOW_EXCESS: Duration = Duration::from_secs(2);
 /// The cap of a disk's excess, so that a disk that has recovered counts as healthy after a few
 /// seconds.
 pub(crate) const DISK_EXCESS_MAX: Duration = Duration::from_secs(5);
 /// A disk's long waits are forgotten at the first quick write after this time.
-pub(crate) const DISK_RESET: Duration = Duration::from_secs(5);
+pub(crate) const DISK_WAITS_RESET_AFTER: Duration = Duration::from_secs(5);
 /// A disk's long waits are forgotten after this time if nothing is written.
-pub(crate) const IDLE_DISK_RESET: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_DISK_WAITS_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The interval between the probes of a link while an operator waits for the result.
-pub(crate) const WATCHED_LINK_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const WATCHED_LINK_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between the probes of a link after a failure.
-pub(crate) const FAILED_LINK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const FAILED_LINK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long, two failed probes of any kind make a link faulty, because each probe of a
 /// congested link takes seconds.
-pub(crate) const LINK_FAILING_MAX: Duration = Duration::from_secs(6);
+pub(crate) const LINK_FAILING_LONG: Duration = Duration::from_secs(6);
 /// This many consecutive failed probes of any kind make a link faulty.
-pub(crate) const LINK_FAILURES: u32 = 4;
+pub(crate) const FAULTY_LINK_FAILURES_MIN: u32 = 4;
 /// A link loses packets once this many of the last eight probes have waited for a retransmission.
-pub(crate) const LINK_LOSSES: u32 = 3;
+pub(crate) const LOSSY_LINK_LOSSES_MIN: u32 = 3;
 /// If a small probe takes this much longer than usual, the link may have a low bandwidth.
 pub(crate) const BANDWIDTH_DELAY: Duration = Duration::from_millis(15);
 /// A lost packet delays a probe by about this much, or by a second if it opens the connection.
 pub(crate) const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
-/// A healthy machine retransmits a smaller share of its TCP segments.
+/// Retransmissions only count as packet loss if they reach this share of the sent TCP segments.
 pub(crate) const RESENT_PERCENT_MIN: u64 = 3;
 
 /// A finding is published if it lasts this long, so that an election or a restart causes none.
@@ -205,8 +206,8 @@ pub(crate) const MEMBER_ABSENCE: Duration = Duration::from_secs(600);
 /// If it transferred the leadership at once, two leaving nodes could pass it back and forth, and no
 /// node would be removed.
 pub(crate) const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
-/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving
-/// node asks once more after this time.
+/// A leaving node retries once after this time if its removal is refused as "unhealthy cluster",
+/// because a new leader may not have heard from all voters yet.
 pub(crate) const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 const _: () = {
@@ -232,18 +233,19 @@ const _: () = {
         "a link that is not slow passes a probe on a new connection"
     );
     assert!(
-        OVERDUE_TICKS < LEADER_FULL_LOG_STALL && LEADER_FULL_LOG_STALL <= LEADER_LOG_STALL,
+        OVERDUE_TICKS < LEADER_FULL_QUEUE_STALL_TICKS
+            && LEADER_FULL_QUEUE_STALL_TICKS <= LEADER_LOG_STALL_TICKS,
         "a voter reports a stall before it would give up the leadership for it"
     );
     assert!(
-        LEADER_APPLY_STALL < APPLY_STALL,
+        LEADER_APPLY_STALL_TICKS < APPLY_STALL,
         "a leader is replaced before it becomes unready"
     );
     assert!(
-        CAUGHT_UP < LOG_STALL && LOG_STALL < LOG_DELAY,
+        CAUGHT_UP_DELAY_TICKS_MAX < LOG_STALL_TICKS && LOG_STALL_TICKS < LOG_DELAY_TICKS_MAX,
         "a member does not alternate between serving and being left behind"
     );
-    assert!(FOLLOWER_LAG < FOLLOWER_STALL);
+    assert!(FOLLOWER_LAG_TICKS_MAX < FOLLOWER_STALL_TICKS);
     assert!(
         // A series has two ordinary checks and a slow one, and each takes up to twice its timeout.
         CHECK_PAUSE_MAX + 2 * (2 * PROBE_TIMEOUT_TICKS + SLOW_PROBE_TIMEOUT_TICKS) < FALSE_ALARM,

@@ -17,13 +17,15 @@ const RECENT_PROBES_MASK: u8 = 0b1111;
 pub(crate) enum ProbeFault {
     /// The host name cannot be resolved, and no earlier lookup has succeeded.
     NoAddress,
+    /// The connection is refused.
     Refused,
     /// There is no connection in time, or no route.
     Unreachable,
+    /// The TLS handshake fails.
     Tls,
     /// There is a connection, but no answer.
     Unanswered,
-    /// A port for clients, another member or another program answers.
+    /// The address leads to something else: a client port, another member or another program.
     Foreign,
     /// A member of another cluster answers.
     OtherCluster,
@@ -52,7 +54,7 @@ pub(crate) enum LinkState {
     #[serde(rename = "sound")]
     Healthy,
     Faulty(ProbeFault),
-    /// There was no probe yet, or they have only just begun to fail.
+    /// There has been no probe yet, or the probes have only just begun to fail.
     #[default]
     Unsure,
 }
@@ -93,7 +95,7 @@ pub(crate) struct LinkHistory {
     pub latest: ProbeResult,
     /// When the latest probe began.
     pub probed_at: Option<Instant>,
-    /// When the probes began to fail, or ceased to.
+    /// When the probes last began or ceased to fail.
     pub changed_at: Option<Instant>,
     /// Consecutive failed probes.
     failures: u32,
@@ -103,7 +105,7 @@ pub(crate) struct LinkHistory {
     loss_bits: u8,
     /// The share of retransmitted TCP segments at the latest probe that has met a loss.
     resent_percent: u64,
-    /// The latest error of the kind that the state names.
+    /// The latest error message of the fault in `state`.
     last_error: String,
 }
 
@@ -113,9 +115,9 @@ impl LinkHistory {
         let interval = match self.state {
             // These probes are large, and so a burden on the link.
             LinkState::Faulty(ProbeFault::LowBandwidth) => limits::LINK_INTERVAL,
-            LinkState::Faulty(_) | LinkState::Unsure => limits::FAILED_LINK_INTERVAL,
-            LinkState::Healthy if self.latest.is_delayed => limits::FAILED_LINK_INTERVAL,
-            LinkState::Healthy if is_operator_waiting => limits::WATCHED_LINK_INTERVAL,
+            LinkState::Faulty(_) | LinkState::Unsure => limits::FAILED_LINK_PROBE_INTERVAL,
+            LinkState::Healthy if self.latest.is_delayed => limits::FAILED_LINK_PROBE_INTERVAL,
+            LinkState::Healthy if is_operator_waiting => limits::WATCHED_LINK_PROBE_INTERVAL,
             LinkState::Healthy => limits::LINK_INTERVAL,
         };
         Some(self.probed_at? + interval)
@@ -126,21 +128,27 @@ impl LinkHistory {
         self.latest.is_delayed || self.loss_bits != 0
     }
 
+    fn has_recent_loss(&self) -> bool {
+        self.loss_bits & RECENT_PROBES_MASK != 0
+    }
+
+    /// Records the result of a probe that began at `started_at`, and updates the state.
     pub(crate) fn record(&mut self, started_at: Instant, now: Instant, result: ProbeResult) {
         let previous_fault = self.latest.fault();
         let fault = result.fault();
 
-        let was_failing = previous_fault.is_some() || self.loss_bits & RECENT_PROBES_MASK != 0;
-        self.loss_bits = self.loss_bits << 1 | u8::from(result.resent_percent.is_some());
+        let was_failing = previous_fault.is_some() || self.has_recent_loss();
+        let has_met_loss = result.resent_percent.is_some();
+        self.loss_bits = self.loss_bits << 1 | u8::from(has_met_loss);
         self.resent_percent = result.resent_percent.unwrap_or(self.resent_percent);
-        let is_failing = fault.is_some() || self.loss_bits & RECENT_PROBES_MASK != 0;
+        let is_failing = fault.is_some() || self.has_recent_loss();
         if was_failing != is_failing {
             self.changed_at = Some(started_at);
         }
 
         self.usual_round_trip = match (self.usual_round_trip, result.round_trip) {
-            // The bandwidth is tested when a probe takes longer than usual. It has proved
-            // sufficient, so the longer round trip is the usual one from now on.
+            // A probe that takes longer than usual triggers a bandwidth test. If the link passes
+            // that test, the longer round trip becomes the usual one.
             (_, latest) if result.carries_large_values => latest,
             (Some(usual), Some(latest)) => Some(usual.min(latest)),
             (usual, latest) => usual.or(latest),
@@ -162,12 +170,14 @@ impl LinkHistory {
     fn record_success(&mut self) {
         self.failures = 0;
         // A link that was found lossy stays so until none of the recent probes has met a loss.
-        let is_lossy = self.loss_bits.count_ones() >= limits::LINK_LOSSES
+        let is_lossy = self.loss_bits.count_ones() >= limits::LOSSY_LINK_LOSSES_MIN
             || self.state == LinkState::Faulty(ProbeFault::Lossy);
-        self.state = match (self.loss_bits & RECENT_PROBES_MASK, is_lossy) {
-            (0, _) => LinkState::Healthy,
-            (_, true) => LinkState::Faulty(ProbeFault::Lossy),
-            (_, false) => LinkState::Unsure,
+        self.state = if !self.has_recent_loss() {
+            LinkState::Healthy
+        } else if is_lossy {
+            LinkState::Faulty(ProbeFault::Lossy)
+        } else {
+            LinkState::Unsure
         };
     }
 
@@ -179,19 +189,19 @@ impl LinkHistory {
             1
         };
 
-        // A busy machine makes single probes slow.
+        // `Slow` needs one more repetition, because a busy machine also makes single probes slow.
         let same_kind_min = if fault == ProbeFault::Slow { 3 } else { 2 };
         let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
         let has_lasted = failing_for >= limits::LINK_FAILING_MIN;
         // Each probe of a congested link takes seconds, so fewer suffice after a long time.
-        let failures_min = if failing_for >= limits::LINK_FAILING_MAX {
+        let failures_min = if failing_for >= limits::LINK_FAILING_LONG {
             2
         } else {
-            limits::LINK_FAILURES
+            limits::FAULTY_LINK_FAILURES_MIN
         };
 
-        // Repeated failures of one kind name the fault. Failures of mixed kinds make a link faulty
-        // too, but do not replace a fault that is already named.
+        // Repeated failures of one kind set the link's fault to that kind. Failures of mixed kinds
+        // make a link faulty too, but do not change the fault of a link that already has one.
         self.state = match self.state {
             _ if has_lasted && self.same_kind_failures >= same_kind_min => LinkState::Faulty(fault),
             LinkState::Faulty(current) => LinkState::Faulty(current),
@@ -228,8 +238,9 @@ impl LinkHistory {
 mod tests {
     use super::*;
 
-    /// The states after probes, one a second: `.` for success, `l` for one after a loss, and a
-    /// letter for each fault. `?` is unsure.
+    /// Records one probe per second, and returns the state after each. In `probes`, `.` is a
+    /// success, `l` a success after a lost packet, and other letters are the `faults` below. In the
+    /// result, `.` is healthy, `?` is unsure, and a letter is the link's fault.
     fn states_after(probes: &str) -> String {
         let faults = [
             ('r', ProbeFault::Refused),

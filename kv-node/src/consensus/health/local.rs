@@ -28,7 +28,7 @@ pub(crate) struct ProgressSample {
 
 /// For how long this node's log and store have made no progress.
 pub(crate) struct LocalProgress {
-    tick: Duration,
+    tick_interval: Duration,
     last_sample: ProgressSample,
     log: DiskProgress,
     store: DiskProgress,
@@ -36,8 +36,8 @@ pub(crate) struct LocalProgress {
     unstored_ticks: u32,
     /// Consecutive ticks at which no entry was applied, although the log had committed ones.
     unapplied_ticks: u32,
-    /// The leader's commit index at each recent tick, as far as this node has not stored that entry
-    /// yet. The length is therefore the number of ticks by which the log lags behind the commits.
+    /// The leader's commit index at each recent tick. An index is removed once this node has stored
+    /// that entry, so the length is the number of ticks by which the log lags behind the commits.
     unstored_commits: VecDeque<u64>,
     is_left_behind: bool,
 }
@@ -46,7 +46,7 @@ impl LocalProgress {
     /// `tick` is the interval at which [`LocalProgress::tick`] is called.
     pub(crate) fn new(tick: Duration) -> LocalProgress {
         LocalProgress {
-            tick,
+            tick_interval: tick,
             last_sample: ProgressSample::default(),
             log: DiskProgress::new(tick, limits::LOG_DISK_SLOW, limits::LOG_DISK_STALL),
             store: DiskProgress::new(tick, limits::STORE_DISK_SLOW, limits::STORE_DISK_STALL),
@@ -69,23 +69,25 @@ impl LocalProgress {
             sample.applied == previous.applied && sample.applied < sample.committed;
         self.unapplied_ticks = next_streak(self.unapplied_ticks, applies_nothing);
 
-        if self.unstored_commits.len() == limits::LOG_DELAY as usize {
+        if self.unstored_commits.len() == limits::LOG_DELAY_TICKS_MAX as usize {
             self.unstored_commits.pop_front();
         }
         self.unstored_commits.push_back(sample.leader_committed);
         self.unstored_commits.retain(|index| *index > sample.stored);
 
         // A node that is left behind has to meet a stricter limit, so that its state does not flap.
-        let delay_max = if self.is_left_behind {
-            limits::CAUGHT_UP
+        let delay_ticks_max = if self.is_left_behind {
+            limits::CAUGHT_UP_DELAY_TICKS_MAX
         } else {
-            limits::LOG_DELAY
+            limits::LOG_DELAY_TICKS_MAX
         };
-        // The last comparison exempts a leader, whose own commits do not raise `leader_committed`.
-        self.is_left_behind = self.unstored_ticks >= limits::LOG_STALL
-            || self.unstored_commits.len() >= delay_max as usize
-            || (self.unapplied_ticks >= limits::APPLY_STALL
-                && sample.applied < sample.leader_committed);
+        let is_log_delayed = self.unstored_commits.len() >= delay_ticks_max as usize;
+        let is_log_stalled = self.unstored_ticks >= limits::LOG_STALL_TICKS;
+        let is_apply_stalled = self.unapplied_ticks >= limits::APPLY_STALL;
+        // This exempts a leader, whose own commits do not raise `leader_committed`.
+        let is_behind_leader = sample.applied < sample.leader_committed;
+        self.is_left_behind =
+            is_log_delayed || is_log_stalled || (is_apply_stalled && is_behind_leader);
     }
 
     /// For how many ticks the log has had work, and has written nothing.
@@ -108,8 +110,8 @@ impl LocalProgress {
         (self.log.waits(), self.store.waits())
     }
 
-    /// Why a node with these current indexes is not ready, if its store does not keep up with its
-    /// log.
+    /// Why the node is not ready, or `None` if its store keeps up with its log. `committed` and
+    /// `applied` are the current indexes, which may be newer than the last sample.
     pub(crate) fn apply_lag_reason(&self, committed: u64, applied: u64) -> Option<String> {
         let behind = committed.saturating_sub(applied);
         if behind == 0 {
@@ -118,7 +120,7 @@ impl LocalProgress {
 
         // The stall is over if an entry has been applied since the last tick.
         if applied == self.last_sample.applied && self.unapplied_ticks >= limits::APPLY_STALL {
-            let stalled = self.tick * self.unapplied_ticks;
+            let stalled = self.tick_interval * self.unapplied_ticks;
             return Some(format!(
                 "it has applied no entry for {} s",
                 stalled.as_secs()
@@ -133,6 +135,7 @@ mod tests {
     use super::*;
 
     const TICK: Duration = Duration::from_millis(100);
+    const NO_TRANSITIONS: [u64; 0] = [];
 
     /// A follower that has applied all that it has stored.
     fn follower(leader_committed: u64, stored: u64) -> ProgressSample {
@@ -170,19 +173,26 @@ mod tests {
     #[test]
     fn a_node_that_keeps_up_is_never_left_behind() {
         // An idle cluster.
-        assert_eq!(transition_ticks(|_| follower(7, 7)), [0; 0]);
+        assert_eq!(transition_ticks(|_| follower(7, 7)), NO_TRANSITIONS);
         // A constant lag.
-        assert_eq!(transition_ticks(|tick| follower(tick + 30, tick)), [0; 0]);
+        assert_eq!(
+            transition_ticks(|tick| follower(tick + 30, tick)),
+            NO_TRANSITIONS
+        );
     }
 
     #[test]
     fn a_node_is_left_behind_until_it_has_caught_up() {
+        // The log stores nothing.
         assert_eq!(transition_ticks(|tick| follower(7 + tick, 7)), [25]);
+        // The store applies nothing.
         assert_eq!(transition_ticks(|tick| stalled_store(7 + tick)), [100]);
+        // The log advances at each tick, but only catches up at tick 100.
         assert_eq!(
             transition_ticks(|tick| follower(1000, 1 + tick * 10)),
             [49, 100]
         );
+        // The log stores one entry every 30 ticks, and never catches up.
         assert_eq!(transition_ticks(|tick| follower(1000, 1 + tick / 30)), [25]);
     }
 
@@ -192,7 +202,7 @@ mod tests {
             leader_committed: 0,
             ..stalled_store(7 + tick)
         };
-        assert_eq!(transition_ticks(leader), [0; 0]);
+        assert_eq!(transition_ticks(leader), NO_TRANSITIONS);
     }
 
     #[test]

@@ -4,10 +4,10 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `limits` | the limits, some in ticks and some fixed |
-//! | `local` | the progress of this node's log and store; pure |
-//! | `disk` | how long writes wait for a disk; pure |
-//! | `follower` | the progress of a follower, as its leader sees it; pure |
-//! | `link` | the state of the link to another member, from the results of `cluster::probe`; pure |
+//! | `local` | the progress of this node's log and store (no I/O) |
+//! | `disk` | how long writes wait for a disk (no I/O) |
+//! | `follower` | the progress of a follower, as its leader sees it (no I/O) |
+//! | `link` | the state of the link to a member, from the results of `cluster::probe` (no I/O) |
 //! | `serving` | whether this node can serve its clients |
 //!
 //! A *tick* is a tenth of the election timeout, and at least 100 ms. `local` and `disk` count the
@@ -24,8 +24,8 @@ pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod serving;
 
-/// The number of consecutive ticks at which a condition has held, after a tick at which it `holds`
-/// or not.
+/// Updates a count of the consecutive ticks at which a condition has held: adds one if the
+/// condition `holds` at this tick, and resets the count otherwise.
 pub(crate) fn next_streak(ticks: u32, holds: bool) -> u32 {
     if holds { ticks.saturating_add(1) } else { 0 }
 }

@@ -16,8 +16,8 @@ use super::limits;
 pub(crate) struct ServingState {
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
-    /// Like `leaderless`, but a short election timeout does not make it true any sooner than the
-    /// default one does.
+    /// Like `leaderless`, but unanswered_and_longest_secs at least as long as it would with the
+    /// default election timeout.
     pub(crate) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
@@ -73,16 +73,19 @@ impl ServingState {
         waited.max(self.unanswered_for())
     }
 
-    /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the
-    /// whole deadline again.
+    /// Whether this node's calls fail to reach the leader. A leader change does not restart the
+    /// whole deadline: a new leader only gets `OVERDUE_TICKS` to answer.
     pub(crate) fn is_leader_unreachable(&self, tick: Duration) -> bool {
         let calls = self.calls.lock();
-        let is_older = |since: Option<Instant>, ticks| {
+        let is_older_than = |since: Option<Instant>, ticks| {
             since.is_some_and(|since| since.elapsed() > tick * ticks)
         };
 
-        (is_older(calls.any_leader_unanswered_since, limits::UNANSWERED_TICKS)
-            && is_older(calls.unanswered_since, limits::OVERDUE_TICKS))
+        let is_past_deadline =
+            is_older_than(calls.any_leader_unanswered_since, limits::UNANSWERED_TICKS);
+        let is_current_leader_overdue =
+            is_older_than(calls.unanswered_since, limits::OVERDUE_TICKS);
+        (is_past_deadline && is_current_leader_overdue)
             || self.loses_large_requests.load(Ordering::Relaxed)
     }
 
@@ -124,28 +127,31 @@ mod tests {
     async fn a_failed_call_counts_until_another_is_answered_and_a_slow_one_until_it_ends() {
         let second = Duration::from_secs(1);
         let state = ServingState::default();
-        let waits = || {
+        let unanswered_and_longest_secs = || {
             (
                 state.unanswered_for().as_secs(),
                 state.longest_wait().as_secs(),
             )
         };
 
+        // A call that ends without a response has failed.
         drop(state.start_call());
         tokio::time::advance(second).await;
         let slow = state.start_call();
         tokio::time::advance(second).await;
-        assert_eq!(waits(), (2, 2));
+        assert_eq!(unanswered_and_longest_secs(), (2, 2));
 
         state.start_call().record_response();
-        assert_eq!(waits(), (0, 1));
+        assert_eq!(unanswered_and_longest_secs(), (0, 1));
         slow.record_response();
-        assert_eq!(waits(), (0, 0));
+        assert_eq!(unanswered_and_longest_secs(), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_does_not_restart_the_whole_deadline() {
         let state = ServingState::default();
+        // Lets a call fail, and waits. With this tick, the deadline is 3 s, and a new leader gets
+        // 500 ms.
         let is_unreachable_after = async |ms| {
             drop(state.start_call());
             tokio::time::advance(Duration::from_millis(ms)).await;

@@ -1,6 +1,6 @@
 //! Lets a follower tell its leader whether any of its clients is waiting for commits.
 //!
-//! After an isolated write, the leader announces the commit in a request of its own, which wakes
+//! If no other write follows, the leader announces a commit in a separate request, which wakes
 //! each follower once more. A follower without clients can learn the commit index from the next
 //! entry instead. It reports this with a *notice* among its responses to AppendEntries, and
 //! [`super::flow`] acts on that. Notices only decide when a request is sent, so nothing is unsafe
@@ -25,20 +25,21 @@ const NOTICES_HEADER: &str = "quorate-notices";
 /// How long a follower stays interested in commits after a client request.
 const INTEREST_TTL: Duration = Duration::from_secs(1);
 
-/// Whether any client of a follower is waiting for commits. A stream starts in the state `Awaited`.
+/// Whether any client of a follower is waiting for commits. A stream starts in the state
+/// `Interested`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum InterestNotice {
     #[default]
-    Awaited,
-    Unawaited,
+    Interested,
+    NotInterested,
 }
 
 impl InterestNotice {
     /// Encodes the notice as a single byte, which is shorter than any response.
     fn to_frame(self) -> Frame {
         let payload = Bytes::from_static(match self {
-            InterestNotice::Awaited => &[1],
-            InterestNotice::Unawaited => &[0],
+            InterestNotice::Interested => &[1],
+            InterestNotice::NotInterested => &[0],
         });
         Frame { payload }
     }
@@ -46,8 +47,8 @@ impl InterestNotice {
     /// Decodes a notice. Returns `None` if the frame is an AppendEntries response.
     pub(super) fn from_frame(frame: &Frame) -> Option<InterestNotice> {
         match frame.payload[..] {
-            [1] => Some(InterestNotice::Awaited),
-            [0] => Some(InterestNotice::Unawaited),
+            [1] => Some(InterestNotice::Interested),
+            [0] => Some(InterestNotice::NotInterested),
             _ => None,
         }
     }
@@ -73,7 +74,7 @@ pub(crate) struct CommitInterest(Arc<Mutex<InterestState>>);
 #[derive(Default)]
 struct InterestState {
     last_request_at: Option<Instant>,
-    /// Wakes the response stream that last sent `Unawaited` to its leader.
+    /// Wakes the response stream that last sent `NotInterested` to its leader.
     stream_waker: Option<Waker>,
 }
 
@@ -100,15 +101,15 @@ impl CommitInterest {
         is_recent
     }
 
-    /// Adds notices to a follower's responses. `Unawaited` is only sent together with a response,
-    /// so it needs no extra packet.
+    /// Adds a notice to a follower's responses whenever its interest changes. `Interested` is sent
+    /// at once. `NotInterested` is only sent just before a response, so it needs no extra packet.
     pub(super) fn insert_notices(
         self,
         responses: impl Stream<Item = Result<Frame, Status>> + Send,
         has_watches: impl Fn() -> bool + Send,
     ) -> impl Stream<Item = Result<Frame, Status>> + Send {
         let mut responses = Box::pin(responses);
-        let mut last_notice = InterestNotice::Awaited;
+        let mut last_notice = InterestNotice::Interested;
         let mut pending_response = None;
 
         stream::poll_fn(move |context| {
@@ -117,18 +118,19 @@ impl CommitInterest {
             }
 
             let waker = context.waker();
-            let is_awaited = || has_watches() || self.has_recent_request(waker);
-            if last_notice == InterestNotice::Unawaited && is_awaited() {
-                last_notice = InterestNotice::Awaited;
+            let is_interested = || has_watches() || self.has_recent_request(waker);
+            if last_notice == InterestNotice::NotInterested && is_interested() {
+                last_notice = InterestNotice::Interested;
                 return Poll::Ready(Some(Ok(last_notice.to_frame())));
             }
 
             let response = ready!(responses.poll_next_unpin(context));
-            if last_notice == InterestNotice::Awaited
+            if last_notice == InterestNotice::Interested
                 && matches!(response, Some(Ok(_)))
-                && !is_awaited()
+                && !is_interested()
             {
-                last_notice = InterestNotice::Unawaited;
+                last_notice = InterestNotice::NotInterested;
+                // Send the notice first, and the response at the next poll.
                 pending_response = response;
                 return Poll::Ready(Some(Ok(last_notice.to_frame())));
             }
@@ -175,19 +177,19 @@ mod tests {
         assert_eq!(drain_ready(&mut frames), []);
         respond();
         respond();
-        assert_eq!(drain_ready(&mut frames), [Some(Unawaited), None, None]);
+        assert_eq!(drain_ready(&mut frames), [Some(NotInterested), None, None]);
 
         commit_interest.record_request();
-        assert_eq!(drain_ready(&mut frames), [Some(Awaited)]);
+        assert_eq!(drain_ready(&mut frames), [Some(Interested)]);
         respond();
         assert_eq!(drain_ready(&mut frames), [None]);
         tokio::time::advance(INTEREST_TTL).await;
         respond();
-        assert_eq!(drain_ready(&mut frames), [Some(Unawaited), None]);
+        assert_eq!(drain_ready(&mut frames), [Some(NotInterested), None]);
 
         is_watched.store(true, Ordering::Relaxed);
         respond();
-        assert_eq!(drain_ready(&mut frames), [Some(Awaited), None]);
+        assert_eq!(drain_ready(&mut frames), [Some(Interested), None]);
         tokio::time::advance(10 * INTEREST_TTL).await;
         respond();
         assert_eq!(drain_ready(&mut frames), [None]);
@@ -198,7 +200,7 @@ mod tests {
         let commit_interest = CommitInterest::default();
         let responses = stream::iter([shortest_response()]).chain(stream::pending());
         let frames = commit_interest.clone().insert_notices(responses, || false);
-        // The frames are `Unawaited`, the only response, and `Awaited`.
+        // The frames are `NotInterested`, the only response, and `Interested`.
         let sent = tokio::spawn(frames.take(3).collect::<Vec<_>>());
         tokio::time::sleep(INTEREST_TTL).await;
 
@@ -209,7 +211,7 @@ mod tests {
             .unwrap();
         assert_eq!(
             InterestNotice::from_frame(sent[2].as_ref().unwrap()),
-            Some(Awaited)
+            Some(Interested)
         );
     }
 }

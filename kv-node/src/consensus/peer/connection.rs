@@ -114,7 +114,8 @@ impl Connection {
         self.client.clone().map_err(|status| rpc_error(&status))
     }
 
-    /// Describes this node's log to a follower in a term that this node leads.
+    /// The summary of this node's log for its followers in `term`. Fails if it no longer leads in
+    /// that term.
     #[expect(
         clippy::result_large_err,
         reason = "openraft's error has room for a member"
@@ -178,7 +179,7 @@ pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
 /// Like [`rpc_error`], but also records a forked history. The peer may not know this node's
 /// address, so this node must start the log comparison.
 fn handle_rejection(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
-    if log_headers::is_forked(status) {
+    if log_headers::is_fork_rejection(status) {
         history.report_conflict();
     }
     rpc_error(status)
@@ -251,7 +252,7 @@ fn track_acknowledgement(
 }
 
 impl Connection {
-    /// Sends the first request of `input` on the heartbeat stream, which is opened anew if it is
+    /// Sends the first request of `input` on the heartbeat stream, which is reopened if it is
     /// not open for the request's term. Returns a stream with the single response.
     async fn send_heartbeat<'s, S>(
         &mut self,
@@ -279,11 +280,11 @@ impl Connection {
 
         let client = self.client()?;
         let timeout = self.network.timeouts().call();
-        if !self
+        let is_stream_open = self
             .heartbeats
             .as_ref()
-            .is_some_and(|heartbeat_stream| heartbeat_stream.is_open_for_term(term))
-        {
+            .is_some_and(|heartbeat_stream| heartbeat_stream.is_open_for_term(term));
+        if !is_stream_open {
             let summary = self.summary_as_leader(term)?;
             self.heartbeats = Some(HeartbeatStream::open(
                 client,
@@ -326,8 +327,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 return self.send_heartbeat(input).await;
             }
 
-            // openraft's pause after failures is part of its stream: connecting before the stream
-            // returns the first request would retry a dead peer without a pause.
+            // After a failure, openraft backs off by delaying the first request of `input`. So wait
+            // for that request before connecting, or a dead peer would be retried without a pause.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
@@ -341,7 +342,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
 
             let flow = AppendFlow::default();
             let cancel = CancellationToken::new();
-            let ended = cancel.clone().cancelled_owned();
+            let responses_dropped = cancel.clone().cancelled_owned();
             let cancel_guard = cancel.drop_guard();
 
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
@@ -361,11 +362,11 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // stream. It must be the outermost adapter, because the inner ones may wait without
             // polling their input.
             let frames = throttle_learner(self.network.clone(), self.target, Box::pin(frames))
-                .take_until(ended);
+                .take_until(responses_dropped);
 
             let mut request = request_with_summary(frames, Some(&summary));
             // Asks the follower to say whether any of its clients waits for commits. If none does,
-            // `flow` need not announce each commit in a request of its own.
+            // `flow` need not announce each commit in a separate request.
             commit_interest::request_notices(&mut request);
             let timeout = self.network.timeouts().call();
             let responses =
@@ -403,8 +404,8 @@ fn extract_notices(
 /// Ends a stream whose requests are not answered, for example because the follower's disk is full.
 /// openraft keeps all entries that it is sending, so the leader's log would grow until the leader's
 /// disk is full as well. For the same reason, a stream ends if its follower is so slow that it
-/// needs entries for which `log` has no more room. `cancel_guard` ends the requests when the
-/// responses are dropped.
+/// needs entries that the leader must purge (`forced_purge_index`). `cancel_guard` ends the
+/// requests when the responses are dropped.
 fn end_on_stall(
     responses: impl Stream<Item = AppendRpcResult> + Send + Unpin,
     flow: AppendFlow,
@@ -414,6 +415,7 @@ fn end_on_stall(
     futures::stream::unfold(
         Some((responses, flow, log, cancel_guard)),
         |state| async move {
+            // The state is `None` once an error has ended the stream.
             let (mut responses, flow, log, cancel_guard) = state?;
             let mut was_pending_at_last_check = false;
             loop {
@@ -555,14 +557,12 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kv_proto::peer::ReadIndexRequest;
     use openraft::RaftNetworkFactory;
 
     use super::*;
     use crate::{
-        consensus::peer::network::{dial, tests::CLOSED_PORT},
+        consensus::peer::network::tests::{CLOSED_PORT, plaintext_network},
         format::types::{LogId, Vote},
     };
 
@@ -598,7 +598,7 @@ mod tests {
         let cancel_guard = CancellationToken::new().drop_guard();
         let (extent, log) = watch::channel(LogExtent::default());
         let confirmed = [7, 8, 9].map(|index| Some(LogId::new_term_index(1, index)));
-        let received = futures::stream::iter(confirmed.map(Ok).map(Ok));
+        let received = futures::stream::iter(confirmed.map(|log_id| Ok(Ok(log_id))));
         let mut responses = Box::pin(end_on_stall(
             received,
             AppendFlow::default(),
@@ -607,9 +607,11 @@ mod tests {
         ));
         assert!(responses.next().await.unwrap().is_ok());
 
+        // The next response confirms entry 8, so the follower needs no purged entry.
         extent.send_modify(|extent| extent.forced_purge_index = 8);
         assert!(responses.next().await.unwrap().is_ok());
 
+        // The next response confirms entry 9, so the follower still needs entry 10.
         extent.send_modify(|extent| extent.forced_purge_index = 10);
         assert!(responses.next().await.unwrap().is_err());
         assert!(responses.next().await.is_none());
@@ -618,7 +620,7 @@ mod tests {
     /// openraft's request stream yields nothing while openraft pauses after a failure.
     #[tokio::test]
     async fn a_stream_connects_only_after_its_first_request() {
-        let mut network = Network::new(1, 1, Arc::new(dial), None);
+        let mut network = plaintext_network();
         let member = Member {
             peer_urls: vec![CLOSED_PORT.to_owned()],
             ..Member::default()

@@ -84,6 +84,8 @@ impl PeerTimeouts {
 /// The size of the messages on a connection, which determines its ping timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum MessageSize {
+    /// Only small messages, such as heartbeats.
     Small,
+    /// Messages of any size, such as log entries.
     Any,
 }

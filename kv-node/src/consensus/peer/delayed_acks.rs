@@ -1,9 +1,9 @@
 //! Delays a follower's duplicate acknowledgements, to send them with its next response.
 //!
-//! After an isolated write, the leader tells its followers in a request without entries that the
-//! write is committed. The response to that repeats the previous one, and the leader does not wait
-//! for it, but it would cost a packet and wake the leader once more. The network may delay any
-//! response, so holding it back is safe, also with a leader of an earlier release.
+//! If no other write follows, the leader announces the commit of a write in a request without
+//! entries. The follower's response repeats its previous one. The leader does not wait for it, but
+//! it would cost a packet and wake the leader once more. The network may delay any response, so
+//! delaying this one is safe, even if the leader runs an earlier release.
 
 use std::{
     collections::VecDeque,
@@ -19,8 +19,8 @@ use crate::format::types::TypeConfig;
 
 /// Maximum delay of a duplicate acknowledgement.
 ///
-/// This is longer than the default tick interval of the election timer, because tokio has to wake a
-/// thread whenever a new timer expires before all others.
+/// tokio has to wake a thread whenever a new timer expires before all others. To avoid that, this
+/// delay is longer than the default tick interval of the election timer.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
@@ -34,11 +34,11 @@ pub(super) fn delay_duplicate_acks<E: Send>(
     let mut last_acked = None;
     // While this is true, responses pass without delay, so that they share a packet. It is reset
     // when no further response is ready.
-    let mut is_sending = false;
+    let mut is_flushing = false;
 
     stream::poll_fn(move |context| {
         loop {
-            if is_sending && let Some(response) = pending.pop_front() {
+            if is_flushing && let Some(response) = pending.pop_front() {
                 return Poll::Ready(Some(response));
             }
 
@@ -50,22 +50,24 @@ pub(super) fn delay_duplicate_acks<E: Send>(
                     };
                     // Only a repeated acknowledgement of an entry may wait, not an error or a
                     // conflict.
-                    is_sending |= acked.is_none() || acked != last_acked;
+                    let is_duplicate = acked.is_some() && acked == last_acked;
+                    is_flushing |= !is_duplicate;
                     last_acked = acked;
 
-                    if !is_sending && pending.is_empty() {
+                    // The delay starts with the first acknowledgement that is held back.
+                    if !is_flushing && pending.is_empty() {
                         delay_timer.as_mut().reset(Instant::now() + ACK_DELAY_MAX);
                     }
                     pending.push_back(response);
                 }
                 Poll::Ready(None) => return Poll::Ready(pending.pop_front()),
                 Poll::Pending => {
-                    is_sending = false;
+                    is_flushing = false;
                     if pending.is_empty() {
                         return Poll::Pending;
                     }
                     ready!(delay_timer.poll_unpin(context));
-                    is_sending = true;
+                    is_flushing = true;
                 }
             }
         }

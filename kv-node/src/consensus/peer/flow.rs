@@ -26,7 +26,7 @@ use crate::{consensus::raft::log_store::LogExtent, format::types::TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// How long after its entries a follower without clients may have to wait for their commit.
+/// The longest delay before a commit is announced to a follower without waiting clients.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// One stream of requests. Clones share it.
@@ -48,9 +48,9 @@ struct FlowState {
 }
 
 impl FlowState {
-    /// Whether the next request has to wait, unless there are new entries.
+    /// Whether the next request should be delayed if it has no new entries to carry.
     fn should_delay(&self) -> bool {
-        self.notice == InterestNotice::Unawaited && self.may_delay_commit
+        self.notice == InterestNotice::NotInterested && self.may_delay_commit
     }
 
     fn record_request(&mut self, request: &Request) {
@@ -65,7 +65,8 @@ impl FlowState {
 }
 
 impl AppendFlow {
-    /// Passes requests on. `log` reports the last appended and committed index of the leader's log.
+    /// Yields openraft's `requests`, but delays one that would only announce a commit for which the
+    /// follower does not wait. `log` reports the last appended index of the leader's log.
     pub(super) fn schedule_requests(
         self,
         mut requests: impl Stream<Item = Request> + Send + Unpin,
@@ -77,8 +78,8 @@ impl AppendFlow {
 
         stream::poll_fn(move |context| {
             let mut state = self.0.lock();
-            // Wait while the log has no entries to send. `extent` may be outdated, but only too
-            // low, so it is enough to refresh it inside this loop.
+            // Wait until the log has new entries, a notice arrives, or the timer expires. An
+            // outdated `extent` can only be too low, so it is enough to refresh it in this loop.
             while state.should_delay() && Some(extent.appended) <= state.last_index {
                 if let Poll::Ready(Some(latest)) = log.poll_next_unpin(context) {
                     extent = latest;
@@ -150,6 +151,7 @@ mod tests {
             }),
         };
         Request {
+            // Any vote will do.
             vote: votes()[1],
             prev_log_id: Some(log_id(prev)),
             entries: (prev + 1..=last).map(entry).collect(),
@@ -161,7 +163,7 @@ mod tests {
     async fn unawaited_commit_is_delayed_until_new_entries_a_client_or_the_timeout() {
         let (log, extent) = watch::channel(LogExtent::default());
         let flow = AppendFlow::default();
-        flow.record_notice(InterestNotice::Unawaited);
+        flow.record_notice(InterestNotice::NotInterested);
         let created =
             [(0, 1), (1, 2), (2, 2), (2, 3), (3, 3)].map(|(prev, last)| request(prev, last));
         let mut requests = flow
@@ -186,7 +188,7 @@ mod tests {
             }
         }
 
-        flow.record_notice(InterestNotice::Awaited);
+        flow.record_notice(InterestNotice::Interested);
         assert!(requests.next().await.is_some());
         assert_eq!(started_at.elapsed(), COMMIT_DELAY_MAX);
     }
@@ -195,7 +197,7 @@ mod tests {
     async fn only_the_commit_of_commands_is_held_back() {
         let (_log, extent) = watch::channel(LogExtent::default());
         let flow = AppendFlow::default();
-        flow.record_notice(InterestNotice::Unawaited);
+        flow.record_notice(InterestNotice::NotInterested);
         let mut first = request(0, 2);
         first.entries[0].payload = EntryPayload::Blank;
         let mut requests = flow

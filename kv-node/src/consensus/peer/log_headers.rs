@@ -18,8 +18,8 @@ use crate::{
 /// The summary of the sender's log, as JSON. It is sent with votes and snapshots, and once for each
 /// stream of entries or heartbeats.
 const SUMMARY_HEADER: &str = "quorate-log";
-/// The ID of the term that the sender follows, in decimal. It is sent with requests to the leader,
-/// which are too frequent for a summary.
+/// The random ID of the term whose leader the sender follows, in decimal. It is sent with requests
+/// to the leader, which are too frequent for a summary.
 const TERM_ID_HEADER: &str = "quorate-term-id";
 
 /// With `FailedPrecondition`, the caller knows that the call was not executed, and pauses before
@@ -31,7 +31,7 @@ impl From<ForkError> for Status {
 }
 
 /// Whether a peer has refused a call because of [`ForkError`].
-pub(crate) fn is_forked(status: &Status) -> bool {
+pub(crate) fn is_fork_rejection(status: &Status) -> bool {
     status.code() == tonic::Code::FailedPrecondition && status.message() == ForkError.to_string()
 }
 
@@ -77,7 +77,10 @@ pub(crate) fn request_for_leader<T>(message: T, history: &TermHistory) -> Reques
 /// # Errors
 /// If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
 /// reached it.
-pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
+pub(crate) fn require_caller_follows_leader<T>(
+    request: &Request<T>,
+    history: &TermHistory,
+) -> Result<(), Status> {
     test_only_bug!("terms-trusted" => return Ok(()));
     let Some(header) = request.metadata().get(TERM_ID_HEADER) else {
         return Ok(());

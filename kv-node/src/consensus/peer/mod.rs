@@ -7,12 +7,12 @@
 //! | --- | --- |
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
-//! | `log_headers` | says which history a call belongs to |
-//! | `resolver` | finds their addresses |
-//! | `deadlines` | how long they wait |
-//! | `flow` | holds back requests that can wait for the next one |
-//! | `commit_interest` | lets a follower say whether anybody waits for commits |
-//! | `delayed_acks` | holds back responses that confirm nothing new |
+//! | `log_headers` | headers that describe the sender's log, to detect diverged histories |
+//! | `resolver` | resolves the host names of peers |
+//! | `deadlines` | timeouts for calls to peers |
+//! | `flow` | delays the announcement of a commit until the next entries are sent |
+//! | `commit_interest` | lets a follower report whether any of its clients waits for commits |
+//! | `delayed_acks` | delays responses that acknowledge no new entries |
 //!
 //! The port also serves rare calls outside Raft, which are in `cluster::control`.
 

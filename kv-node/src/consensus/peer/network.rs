@@ -76,8 +76,8 @@ pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Bod
 /// A gRPC client of a peer.
 pub(crate) type Client = PeerClient<InterceptedService<Transport, IdInterceptor>>;
 
-/// Opens a connection lazily, with the connector if it uses TLS. Simulations replace the network
-/// here.
+/// A function that creates a lazily opened connection. The [`Connector`] holds the TLS settings.
+/// Simulations pass their own function to replace the network.
 pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
 
 /// Connects over TCP, with TLS if the URL is an `https` URL.
@@ -99,7 +99,7 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
     tcp.set_tcp_user_timeout(endpoint.get_connect_timeout());
 
     if endpoint.uri().scheme_str() == Some("https") {
-        let secure = service_fn(move |url| {
+        let tls_connector = service_fn(move |url| {
             connect_tls(
                 tcp.clone().oneshot(Uri::clone(&url)),
                 url,
@@ -108,11 +108,11 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
             .boxed()
         });
         return http2_transport(
-            endpoint.connect_with_connector_lazy(secure.map_response(coalesce_writes)),
+            endpoint.connect_with_connector_lazy(tls_connector.map_response(coalesce_writes)),
         );
     }
 
-    // With TLS, tonic applies the timeout to the whole connector. Here it has to be set.
+    // With TLS, tonic applies the connect timeout itself. Without TLS, it must be set here.
     tcp.set_connect_timeout(endpoint.get_connect_timeout());
     // `was_never_accepted` looks for this error.
     let tcp = tcp.map_err(|error| tonic::ConnectError(error.into()));
@@ -144,6 +144,7 @@ fn coalesce_writes<S>(stream: TokioIo<S>) -> TokioIo<Corked<S>> {
 
 /// Sends calls through a tonic channel.
 pub fn http2_transport(channel: Channel) -> Transport {
+    // `ends_with_its_last_frame` saves the empty HTTP/2 frame that would otherwise end a request.
     let service = channel
         .map_request(|request: http::Request<Body>| request.map(ends_with_its_last_frame))
         .map_err(|error| TransportError(error.into()));
@@ -213,7 +214,6 @@ pub struct Network {
     history: TermHistory,
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
-    /// The extent of this node's log.
     log_extent: Arc<watch::Sender<LogExtent>>,
 }
 
@@ -226,8 +226,8 @@ struct AddressBook {
     discovered: BTreeMap<u64, DiscoveredUrls>,
 }
 
-/// The addresses where a member was found, if the membership expects it at others. If all members
-/// move at once, there is no leader that could update the membership.
+/// The addresses where a member was found, if the membership lists different ones. They are needed
+/// when all members move at once, because then there is no leader to update the membership.
 struct DiscoveredUrls {
     /// The addresses in the membership at the time of the discovery.
     listed: Vec<String>,
@@ -235,9 +235,9 @@ struct DiscoveredUrls {
 }
 
 impl AddressBook {
-    /// The member with the addresses to call: those where it was found, unless the membership has
-    /// been updated since.
-    fn locate(&self, id: u64, member: &Member) -> Member {
+    /// Returns a copy of `member` whose `peer_urls` are the addresses to call: those where it was
+    /// discovered, unless its addresses in the membership have been updated since.
+    fn with_current_urls(&self, id: u64, member: &Member) -> Member {
         let discovered = self
             .discovered
             .get(&id)
@@ -272,7 +272,7 @@ impl Network {
         }
     }
 
-    /// Derives the deadlines from the election timeout.
+    /// Derives the timeouts from the election timeout.
     pub(crate) fn with_election_timeout(mut self, election_timeout: Duration) -> Network {
         self.timeouts = PeerTimeouts::from_election_timeout(election_timeout);
         self
@@ -294,7 +294,8 @@ impl Network {
         self.timeouts
     }
 
-    /// The channel that publishes the extent of this node's log.
+    /// The channel that publishes how far this node's log is appended and committed, and how far it
+    /// must be purged.
     pub(crate) fn log_extent(&self) -> &Arc<watch::Sender<LogExtent>> {
         &self.log_extent
     }
@@ -373,7 +374,7 @@ impl Network {
             .filter(|(id, _)| **id != self.node_id);
         let urls = others.filter_map(|(id, member)| {
             address_book
-                .locate(*id, member)
+                .with_current_urls(*id, member)
                 .peer_urls
                 .first()?
                 .parse()
@@ -423,7 +424,7 @@ impl Network {
     /// The member, if its addresses differ from `peer_urls`.
     pub(super) fn member_with_changed_urls(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
         let address_book = self.address_book.lock();
-        let member = address_book.locate(id, address_book.members.get(&id)?);
+        let member = address_book.with_current_urls(id, address_book.members.get(&id)?);
         (member.peer_urls != peer_urls).then_some(member)
     }
 
@@ -478,7 +479,7 @@ impl Network {
     pub(crate) fn peer_url(&self, id: u64, member: &Member) -> Option<String> {
         self.address_book
             .lock()
-            .locate(id, member)
+            .with_current_urls(id, member)
             .peer_urls
             .into_iter()
             .next()
@@ -527,7 +528,7 @@ impl Network {
         target: u64,
         member: &Member,
     ) -> Result<Transport, Status> {
-        let member = self.address_book.lock().locate(target, member);
+        let member = self.address_book.lock().with_current_urls(target, member);
         let url = member.peer_urls.first().cloned().unwrap_or_default();
 
         let mut shared = self.shared_transports.lock();
@@ -555,8 +556,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// With TLS, tonic reports that connecting has timed out without a [`tonic::ConnectError`]. Errors
-/// of open connections can have the same kind, but not this cause.
+/// Whether `error` is the timeout of a TLS connection attempt, which tonic does not wrap in a
+/// [`tonic::ConnectError`]. The cause is checked because open connections can also fail with
+/// `ErrorKind::TimedOut`.
 fn is_connect_timeout(error: &io::Error) -> bool {
     error
         .get_ref()
@@ -597,7 +599,7 @@ pub(super) mod tests {
     /// Nothing listens on this port, and the system never assigns it.
     pub(crate) const CLOSED_PORT: &str = "http://127.0.0.1:1";
 
-    fn plaintext_network() -> Network {
+    pub(crate) fn plaintext_network() -> Network {
         let cluster_id = 1;
         let node_id = 1;
         let tls = None;

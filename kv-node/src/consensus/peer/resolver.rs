@@ -25,8 +25,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum number of names that are kept. Beyond it, the least recently used name is evicted.
 const NAMES_MAX: usize = 256;
 
-/// The lookups of a name are faulty if one takes this long, or this many in a row fail.
+/// A lookup that takes this long is reported as a [`LookupFault`].
 const SLOW_LOOKUP: Duration = Duration::from_secs(3);
+/// This many failed lookups in a row are reported as a [`LookupFault`].
 const FAILURES_MIN: u32 = 2;
 
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
@@ -37,7 +38,8 @@ pub(crate) static SYSTEM_RESOLVER: LazyLock<Arc<CachingResolver>> =
     LazyLock::new(|| CachingResolver::new(|host| system_lookup(host).boxed()));
 
 async fn system_lookup(host: String) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((host, 0)).await?.collect())
+    let any_port = 0_u16;
+    Ok(tokio::net::lookup_host((host, any_port)).await?.collect())
 }
 
 /// A DNS resolver that falls back to the last known addresses.
@@ -194,6 +196,8 @@ impl CachingResolver {
 }
 
 impl HostCache {
+    /// Returns the entry of `host`, and marks it as the most recently used. Creates it if
+    /// necessary, which may evict the least recently used one.
     fn entry(&mut self, host: &str) -> &mut HostEntry {
         if self.hosts.len() >= NAMES_MAX && !self.hosts.contains_key(host) {
             let oldest = self.hosts.values().map(|entry| entry.last_access).min();
@@ -239,12 +243,11 @@ mod tests {
         ] {
             let server = async {
                 let query = queries.recv().await.unwrap();
+                // Without a reply, `query` is dropped, which fails the lookup.
                 reply.map(|last| query.send(addresses_ending_in(last)))
             };
-            assert_eq!(
-                tokio::join!(resolve(), server).0.ok(),
-                expected.map(addresses_ending_in)
-            );
+            let (resolved, _) = tokio::join!(resolve(), server);
+            assert_eq!(resolved.ok(), expected.map(addresses_ending_in));
         }
 
         // The name server does not reply yet.

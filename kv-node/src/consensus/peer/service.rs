@@ -27,7 +27,7 @@ use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::In
 
 use super::{
     commit_interest, delayed_acks,
-    log_headers::{check_follower, read_summary, set_summary},
+    log_headers::{read_summary, require_caller_follows_leader, set_summary},
     network::{CLUSTER_HEADER, TARGET_HEADER, caller_id},
 };
 use crate::{
@@ -63,7 +63,7 @@ use crate::{
 };
 
 /// How often a leader's request that is delayed for an election checks whether it may proceed.
-const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const DELAYED_REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
@@ -81,6 +81,8 @@ pub struct PeerService {
     pub(crate) leader_contact: LeaderContact,
     /// The votes and entries that peers have acknowledged, to detect a rolled-back disk.
     pub(crate) promises: Promises,
+    /// What is known about the other members' logs, to detect forks: logs that have committed
+    /// different entries at the same index.
     pub(crate) peer_logs: PeerLogs,
     pub(crate) space: SpaceMonitor,
     pub(crate) heartbeats: HeartbeatResponder,
@@ -112,13 +114,17 @@ impl PeerService {
     /// cancellation token of the new stream. `leader` is `None` if the caller has not sent its ID,
     /// and no stream is ended then.
     ///
-    /// A leader cannot end a stream that it has given up while the flow-control window of that
-    /// stream is full. With a full disk, this node would keep the contents of one more window in
-    /// memory every minute.
+    /// The leader cannot close an abandoned stream while that stream's flow-control window is full.
+    /// If this node's disk is full, the leader opens a new stream every minute, and each old one
+    /// would keep a window of data in memory.
     fn register_append_stream(&self, leader: Option<u64>) -> CancellationToken {
         let metrics = self.raft.server_metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let members: Vec<u64> = stored.membership().nodes().map(|(id, _)| *id).collect();
+        let membership_config = metrics.borrow_watched().membership_config.clone();
+        let members: Vec<u64> = membership_config
+            .membership()
+            .nodes()
+            .map(|(id, _)| *id)
+            .collect();
 
         let cancel = self.stop.child_token();
         if let Some(leader) = leader {
@@ -174,41 +180,36 @@ impl PeerService {
     fn vote_rejection(
         &self,
         request: &VoteRequest<TypeConfig>,
-        log: Option<LogSummary>,
+        candidate_log: Option<LogSummary>,
     ) -> Option<VoteResponse<TypeConfig>> {
-        let end = request
+        let candidate_end = request
             .last_log_id
             .as_ref()
             .map(position)
             .map(|end| (end.term, end.index));
         // Release 0.1.4 can send a summary that ends too early. Without a usable summary, only the
         // candidate's last entry is known.
-        let log = log.filter(|log| log.last_term_and_index() >= end);
-        let log = log.or(end.map(|(term, index)| LogSummary::from_last_entry(term, index)));
+        let candidate_log = candidate_log
+            .filter(|log| log.last_term_and_index() >= candidate_end)
+            .or(candidate_end.map(|(term, index)| LogSummary::from_last_entry(term, index)))
+            .unwrap_or_default();
 
+        let local_log = self.peer_logs.history().summary();
+        let local_end = local_log.and_then(|log| log.last_term_and_index());
         // Raft itself rejects a candidate whose log is behind, and its response speeds up the
-        // election.
-        let is_behind = end
-            < self
-                .peer_logs
-                .history()
-                .summary()
-                .and_then(|local| local.last_term_and_index());
-        // If the candidate's log is behind, or if this node may elect the candidate, only the usual
+        // election. For such a candidate, and for one that this node may elect, only the usual
         // check for a live leader remains.
-        if is_behind
-            || self
-                .peer_logs
-                .may_vote_for_candidate(&log.unwrap_or_default())
-        {
+        let is_candidate_behind = candidate_end < local_end;
+        if is_candidate_behind || self.peer_logs.may_vote_for_candidate(&candidate_log) {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }
 
         // Raft might grant the vote, but the candidate may lack acknowledged writes, or the cluster
-        // has continued with another history than this node's.
+        // has continued with a history that differs from this node's.
         let vote = self.raft.server_metrics().borrow_watched().vote;
+        let last_log_id = None;
         let is_granted = false;
-        Some(VoteResponse::new(vote, None, is_granted))
+        Some(VoteResponse::new(vote, last_log_id, is_granted))
     }
 
     /// Answers each heartbeat of a stream.
@@ -313,17 +314,19 @@ impl LeaderStream {
             let term = request.vote.leader_id.term;
             self.leader_contact
                 .record_contact(term, request.leader_commit.map_or(0, |id| id.index));
-            if self.term.replace(term) != Some(term) {
+            let is_new_term = self.term != Some(term);
+            self.term = Some(term);
+            if is_new_term {
                 // Record only the leader's vote for itself. Its entries may not be durable yet,
                 // because it sends them before it stores them.
                 self.promises
                     .record(request.vote.leader_id.voted_for, Promise::from_vote(term));
             }
 
-            // While this node tries to replace a leader that it does not reach, that leader's
-            // requests wait. Each of them would cancel the pre-vote.
+            // While this node tries to replace a leader that it cannot reach, delay that leader's
+            // requests, because each of them would cancel the pre-vote.
             while self.leader_contact.should_delay_request(term) {
-                tokio::time::sleep(HOLD_CHECK_INTERVAL).await;
+                tokio::time::sleep(DELAYED_REQUEST_POLL_INTERVAL).await;
             }
         }
         Some(request)
@@ -346,12 +349,13 @@ async fn receive_snapshot(
         .await?
         .ok_or_else(|| Status::invalid_argument("empty snapshot"))?;
     let (vote, meta, header): (Vote, SnapshotMeta, SnapshotHeader) = decode(&first.payload)?;
+    // Reject a leader whose log has forked from this node's.
     history.admit_leader(&vote, log.as_ref())?;
 
     tracing::info!(%meta, "receiving a snapshot");
     let prepared = permit.receive(&store, header, frames, &stop).await?;
 
-    // This node may have followed another leader during the transfer.
+    // Check again, because this node may have followed another leader during the transfer.
     history.admit_leader(&vote, log.as_ref())?;
     let snapshot = Snapshot {
         meta,
@@ -454,9 +458,9 @@ impl Peer for PeerService {
                     Err(fatal) => Err(stopped_status(fatal)),
                 }
             });
-        let end = futures::stream::once(async move { input_error.get().cloned().map(Err) });
+        let final_error = futures::stream::once(async move { input_error.get().cloned().map(Err) });
         let responses = responses
-            .chain(end.filter_map(std::future::ready))
+            .chain(final_error.filter_map(std::future::ready))
             .take_until(cancel.cancelled_owned());
         if !wants_notices {
             return Ok(Response::new(Box::pin(responses)));
@@ -589,7 +593,7 @@ impl Peer for PeerService {
             .map_err(|fault| Status::internal(fault.to_string()))?;
 
         let header = encode(&view.header_in(encoding));
-        let head = futures::stream::once(std::future::ready(header));
+        let header_frame = futures::stream::once(std::future::ready(header));
         let resume_from = None;
         let chunks = send::chunk_stream(
             Arc::new(view),
@@ -597,7 +601,7 @@ impl Peer for PeerService {
             resume_from,
             self.transfers.rate_limiter(),
         );
-        let mut response = Response::new(Box::pin(head.chain(chunks)) as FrameStream);
+        let mut response = Response::new(Box::pin(header_frame.chain(chunks)) as FrameStream);
         set_summary(
             response.metadata_mut(),
             self.peer_logs.history().summary().as_ref(),
@@ -609,7 +613,7 @@ impl Peer for PeerService {
         &self,
         request: Request<ProposeRequest>,
     ) -> Result<Response<ProposeResponse>, Status> {
-        check_follower(&request, self.peer_logs.history())?;
+        require_caller_follows_leader(&request, self.peer_logs.history())?;
         let outcomes = self
             .proposer
             .propose_forwarded(request.into_inner().commands)
@@ -635,7 +639,7 @@ impl Peer for PeerService {
         &self,
         request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
-        check_follower(&request, self.peer_logs.history())?;
+        require_caller_follows_leader(&request, self.peer_logs.history())?;
         // A `TermAck` states that the follower has voted in no later term.
         let index = self
             .read_index

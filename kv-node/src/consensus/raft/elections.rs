@@ -90,9 +90,9 @@ struct ElectionTimer {
     has_abandoned_leader: bool,
     /// Whether the leader's connection was lost at the last check.
     was_disconnected: bool,
-    /// Campaigns since the last sign of life from a leader, and the pause after the latest
-    /// campaign.
+    /// Campaigns since the last sign of life from a leader.
     campaigns: u32,
+    /// The pause after the latest campaign.
     pause: Duration,
     /// [`LeaderActivity::rejected_candidates`] at the last check.
     rejected_candidates: u64,
@@ -102,14 +102,14 @@ struct ElectionTimer {
 /// Whether a node skips its pause, because it has a longer log than a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EarlyCampaign {
-    No,
-    /// The node campaigns when the timer has been quiet for this long.
-    First(Duration),
-    /// The first early campaign has begun. If it only learns the term of the other candidate, a
-    /// second one follows.
-    Tried,
-    /// Like `First`, for the second and last early campaign.
-    Second(Duration),
+    NotScheduled,
+    /// The node campaigns when `quiet_for` reaches this duration.
+    FirstScheduled(Duration),
+    /// The first early campaign has begun. If it only reveals the higher term of the other
+    /// candidate, a second one follows.
+    FirstStarted,
+    /// Like `FirstScheduled`, for the second and last early campaign.
+    SecondScheduled(Duration),
 }
 
 impl ElectionTimer {
@@ -130,7 +130,7 @@ impl ElectionTimer {
             campaigns: 0,
             pause: Duration::ZERO,
             rejected_candidates: 0,
-            early_campaign: EarlyCampaign::No,
+            early_campaign: EarlyCampaign::NotScheduled,
         }
     }
 
@@ -174,12 +174,12 @@ impl ElectionTimer {
         self.advance(now, input);
 
         if input.may_campaign
-            && self.quiet_for >= self.campaign_timeout(input) + self.campaign_delay(input)
+            && self.quiet_for >= self.campaign_timeout(input) + self.effective_campaign_delay(input)
         {
             self.campaigns += 1;
             self.early_campaign = match self.early_campaign {
-                EarlyCampaign::First(_) => EarlyCampaign::Tried,
-                _ => EarlyCampaign::No,
+                EarlyCampaign::FirstScheduled(_) => EarlyCampaign::FirstStarted,
+                _ => EarlyCampaign::NotScheduled,
             };
             self.quiet_for = Duration::ZERO;
             self.pause = self.next_pause(jitter);
@@ -201,10 +201,13 @@ impl ElectionTimer {
     /// The state of the early campaign after this tick. Must be called before `advance` records the
     /// input, because it compares the input with the previous one.
     fn next_early_campaign(&self, input: &TimerInput) -> EarlyCampaign {
+        // Early campaigns also take turns, half a heartbeat interval apart.
         let rank_delay = self.heartbeat_interval / 2 * (1 + input.campaign_rank);
         let has_live_leader = input.activity.count != self.last_activity_count
             || (input.has_leader && !self.has_abandoned_leader && !is_leader_disconnected(input));
+        let has_rejected_candidate = input.activity.rejected_candidates != self.rejected_candidates;
         let is_new_term = input.term != self.last_term;
+        // `advance` is about to reset `quiet_for` if the term is new.
         let quiet_for = if is_new_term {
             Duration::ZERO
         } else {
@@ -212,18 +215,16 @@ impl ElectionTimer {
         };
 
         match self.early_campaign {
-            _ if has_live_leader || input.is_candidate => EarlyCampaign::No,
-            EarlyCampaign::No | EarlyCampaign::Tried
-                if input.activity.rejected_candidates != self.rejected_candidates =>
-            {
-                EarlyCampaign::First(quiet_for + rank_delay)
+            _ if has_live_leader || input.is_candidate => EarlyCampaign::NotScheduled,
+            EarlyCampaign::NotScheduled | EarlyCampaign::FirstStarted if has_rejected_candidate => {
+                EarlyCampaign::FirstScheduled(quiet_for + rank_delay)
             }
-            // A new term restarts the timer, so the early campaign is scheduled again, but once
-            // only.
-            EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => {
-                EarlyCampaign::Second(rank_delay)
+            // A new term restarts the timer, so the early campaign is scheduled again, but only
+            // once.
+            EarlyCampaign::FirstScheduled(_) | EarlyCampaign::FirstStarted if is_new_term => {
+                EarlyCampaign::SecondScheduled(rank_delay)
             }
-            EarlyCampaign::Second(_) if is_new_term => EarlyCampaign::No,
+            EarlyCampaign::SecondScheduled(_) if is_new_term => EarlyCampaign::NotScheduled,
             early_campaign => early_campaign,
         }
     }
@@ -236,7 +237,9 @@ impl ElectionTimer {
     /// How long the timer has to be quiet before this node campaigns, without the campaign delay.
     /// Each rank adds one turn, so that the voters campaign one after another.
     fn campaign_timeout(&self, input: &TimerInput) -> Duration {
-        if let EarlyCampaign::First(due) | EarlyCampaign::Second(due) = self.early_campaign {
+        if let EarlyCampaign::FirstScheduled(due) | EarlyCampaign::SecondScheduled(due) =
+            self.early_campaign
+        {
             due
         } else if self.campaigns > 0 {
             // Even the only voter pauses: a new campaign discards the votes of the previous one,
@@ -259,21 +262,22 @@ impl ElectionTimer {
         }
     }
 
-    /// How much longer than its turn this node waits. The input's delay allows one
-    /// `campaign_spread` for each of up to two unreachable voters. A node with a longer log than a
-    /// candidate may be the only one that can win, so a single unreachable voter does not delay it.
-    fn campaign_delay(&self, input: &TimerInput) -> Duration {
+    /// How much longer than its turn this node waits. `input.campaign_delay` is at least one
+    /// `campaign_spread` for each voter that this node cannot reach, up to two. An early campaign
+    /// waits one `campaign_spread` less, because this node may be the only one that can win.
+    fn effective_campaign_delay(&self, input: &TimerInput) -> Duration {
         match self.early_campaign {
-            EarlyCampaign::First(_) | EarlyCampaign::Second(_) => input
+            EarlyCampaign::FirstScheduled(_) | EarlyCampaign::SecondScheduled(_) => input
                 .campaign_delay
                 .saturating_sub(campaign_spread(self.election_timeout)),
-            EarlyCampaign::No | EarlyCampaign::Tried => input.campaign_delay,
+            EarlyCampaign::NotScheduled | EarlyCampaign::FirstStarted => input.campaign_delay,
         }
     }
 
     /// Exponential backoff from a quarter of the election timeout to a whole one, plus jitter.
     fn next_pause(&self, jitter: f64) -> Duration {
-        let backoff = self.election_timeout / 4 * (1 << self.campaigns.min(3).saturating_sub(1));
+        let doublings = self.campaigns.saturating_sub(1).min(2);
+        let backoff = self.election_timeout / 4 * (1 << doublings);
         backoff.mul_f64(1.0 + jitter)
     }
 }
@@ -285,7 +289,8 @@ pub(crate) fn campaign_spread(election_timeout: Duration) -> Duration {
 
 /// Whether there is a leader whose connection is lost.
 fn is_leader_disconnected(input: &TimerInput) -> bool {
-    input.has_leader && !(input.activity.is_connected && input.activity.term >= input.term)
+    let is_connected_in_term = input.activity.is_connected && input.activity.term >= input.term;
+    input.has_leader && !is_connected_in_term
 }
 
 /// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped.
@@ -335,7 +340,8 @@ pub(crate) async fn run(
             )
         };
         let Some(mut input) = input else { continue };
-        // A sole voter has no peers that could rule out a duplicate, and none to mislead.
+        // Do not campaign while another process may run as this member. A sole voter is exempt,
+        // because it has no peers that could rule that out, or that it could mislead.
         input.may_campaign =
             peer_logs.may_campaign() && (input.is_sole_voter || !peer_logs.may_be_duplicate());
 
@@ -375,8 +381,8 @@ pub(crate) async fn run(
 /// the term, even if the leader is back a moment later. The next node that loses its connection
 /// could then depose a leader that works.
 ///
-/// A former leader that this node does not reach is rejected too. It has the longest log, and would
-/// win whenever another candidate loses.
+/// A distrusted former leader, such as one that this node cannot reach, is rejected too. It has the
+/// longest log, and would win whenever another candidate loses.
 pub(crate) fn vote_rejection(
     raft: &Raft,
     leader_contact: &LeaderContact,
@@ -413,8 +419,9 @@ pub(crate) fn detect_leader_step_down(
     }
 }
 
-/// Gives an election that is beginning enough time for two candidates, because the first one may
-/// have a shorter log than a voter. See [`LeaderContact::delay_requests`].
+/// Delays the requests of a distrusted leader, which would cancel the election that is beginning.
+/// The delay is long enough for two candidates, because the first one may have a shorter log than a
+/// voter. See [`LeaderContact::delay_requests`].
 pub(crate) fn delay_leader_requests(raft: &Raft, leader_contact: &LeaderContact) {
     leader_contact
         .delay_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
@@ -477,8 +484,8 @@ fn timer_input(
     // A voter whose removal is not committed may be the only node that has this entry. Its log is
     // then longer than those of the others, so it votes for none of them, and only it can be
     // elected to finish the change.
-    let mut committed = metrics.committed_membership_config.membership().voter_ids();
-    let was_voter = committed.any(|id| id == metrics.id);
+    let mut committed_voters = metrics.committed_membership_config.membership().voter_ids();
+    let was_voter = committed_voters.any(|id| id == metrics.id);
     if metrics.state == ServerState::Learner && !was_voter {
         return None;
     }
@@ -521,6 +528,7 @@ mod tests {
     const HEARTBEAT: Duration = Duration::from_millis(100);
     const ELECTION: Duration = Duration::from_millis(1000);
     const TICK: Duration = Duration::from_millis(25);
+    const NO_JITTER: f64 = 0.0;
     /// Any jitter between 0 and 1, for tests that do not measure the pause after a campaign.
     const JITTER: f64 = 0.5;
 
@@ -612,13 +620,13 @@ mod tests {
         };
         assert_eq!(action_times_ms(&delayed), (Some(1000), 2100));
 
-        let mut lost = silent;
-        lost.activity.is_connected = false;
-        assert_eq!(action_times_ms(&lost), (Some(150), 175));
+        let mut disconnected = silent;
+        disconnected.activity.is_connected = false;
+        assert_eq!(action_times_ms(&disconnected), (Some(150), 175));
         assert_eq!(
             action_times_ms(&TimerInput {
                 campaign_rank: 1,
-                ..lost
+                ..disconnected
             }),
             (Some(150), 225)
         );
@@ -659,7 +667,7 @@ mod tests {
             for tick in 0_u32.. {
                 // The connection breaks after 500 ms of silence.
                 input.activity.is_connected = tick < 20;
-                if timer.decide(TICK * tick, &input, 0.0) == ElectionAction::Campaign {
+                if timer.decide(TICK * tick, &input, NO_JITTER) == ElectionAction::Campaign {
                     return Some((TICK * tick).as_millis());
                 }
             }
@@ -676,7 +684,7 @@ mod tests {
         let mut input = follower();
 
         for tick in 0..400 {
-            if timer.decide(TICK * tick, &input, 0.0) == ElectionAction::Campaign {
+            if timer.decide(TICK * tick, &input, NO_JITTER) == ElectionAction::Campaign {
                 campaigns.push((TICK * tick).as_millis());
                 // The node has become a candidate.
                 input.term += 1;
@@ -692,13 +700,15 @@ mod tests {
     fn a_node_with_a_longer_log_than_a_candidate_skips_its_pause() {
         // The node refuses a candidate after 550 ms, and learns of a new term every 100 ms from
         // 650 ms on.
+        const REJECTION_TICK: u32 = 22;
+        const TICKS_PER_TERM: u32 = 4;
         let campaigns = |input: TimerInput| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let campaigns = (0..40_u32).filter(|tick| {
                 let mut input = input;
-                input.activity.rejected_candidates = u64::from(*tick >= 22);
-                input.term += u64::from(tick.saturating_sub(22) / 4);
-                timer.decide(TICK * *tick, &input, 0.0) == ElectionAction::Campaign
+                input.activity.rejected_candidates = u64::from(*tick >= REJECTION_TICK);
+                input.term += u64::from(tick.saturating_sub(REJECTION_TICK) / TICKS_PER_TERM);
+                timer.decide(TICK * *tick, &input, NO_JITTER) == ElectionAction::Campaign
             });
             campaigns
                 .map(|tick| (TICK * tick).as_millis())
@@ -716,7 +726,7 @@ mod tests {
             ..leaderless
         };
         assert_eq!(campaigns(candidate), [250, 500]);
-        assert_eq!(campaigns(follower()), [0; 0]);
+        assert_eq!(campaigns(follower()), Vec::<u128>::new());
     }
 
     proptest! {
@@ -731,17 +741,17 @@ mod tests {
             let mut input = follower();
             let mut silent_ticks = 0;
 
-            for (late_ms, draw) in ticks {
+            for (late_ms, heartbeat_draw) in ticks {
                 now += Duration::from_millis(late_ms);
-                // At least one heartbeat in twenty checks, because each check counts for at most
-                // 50 ms.
-                if draw == 0 || silent_ticks == 20 {
+                // Heartbeats arrive at random, but at least once in twenty checks. That is one
+                // election timeout, because each check counts for at most 50 ms.
+                if heartbeat_draw == 0 || silent_ticks == 20 {
                     input.activity.count += 1;
                     silent_ticks = 0;
                 } else {
                     silent_ticks += 1;
                 }
-                prop_assert_ne!(timer.decide(now, &input, 0.0), ElectionAction::Campaign);
+                prop_assert_ne!(timer.decide(now, &input, NO_JITTER), ElectionAction::Campaign);
             }
         }
     }

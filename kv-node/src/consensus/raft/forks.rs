@@ -8,7 +8,7 @@
 //!
 //! Two sides with different voters can each have a quorum. A node that has *yielded* to the leader
 //! of such a side stores that verdict and stays outvoted, because it cannot tell whether a silent
-//! rival was given up or still serves behind a partition.
+//! rival was shut down or still serves behind a partition.
 //!
 //! Two logs have *forked* if they have committed different entries at the same index, for example
 //! after disks were replaced by older copies. A *rival* is a member whose log has forked from this
@@ -27,12 +27,11 @@ use tokio::time::Instant;
 use super::term_history::TermHistory;
 use crate::format::types::LogSummary;
 
-/// For how many election timeouts after its start a node also waits for members that open their
-/// logs, and for voters with entries that are not known to be committed. Such a voter may be unable
-/// to win an election, so this wait has to end.
+/// The length of the grace period after a node's start, in election timeouts. During it, the node
+/// also withholds its vote while a member is still opening its log, or a voter has more uncommitted
+/// entries than the candidate. Such a voter may be unable to win, so the period has to end.
 const GRACE_ELECTION_TIMEOUTS: u32 = 10;
-/// For how many election timeouts the report of a member counts if it accepts connections, but does
-/// not respond.
+/// For how many election timeouts the last report of a member is kept while calls to it time out.
 const REPORT_TTL_ELECTION_TIMEOUTS: u32 = 3;
 
 /// What a member says about its log.
@@ -48,7 +47,8 @@ pub(crate) struct LogReport {
     pub has_quorum: bool,
     /// Whether the member has found that the cluster continues with another history.
     pub is_outvoted: bool,
-    /// Whether it stays outvoted when the other side stops. Release 0.1.4 never does.
+    /// Whether the member stays outvoted even if the other side stops. Always `false` from release
+    /// 0.1.4.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_yielded: bool,
 }
@@ -109,6 +109,8 @@ impl PeerLogs {
         &self.history
     }
 
+    /// Stores the report from `url`, or forgets the previous one if the member is gone. After a
+    /// timeout, a recent report is kept, because the member may only be slow.
     pub(crate) fn record(&self, url: &str, response: SurveyResponse) {
         if let SurveyResponse::Report(LogReport { log: Some(log), .. }) = &response {
             self.history.record_peer_summary(log);
@@ -128,8 +130,9 @@ impl PeerLogs {
         }
     }
 
-    /// The summary of this node's log that the member at a peer URL needs, according to its latest
-    /// report.
+    /// The summary of this node's log to send to the member at a peer URL. It is the full summary
+    /// if the short one does not suffice for a comparison with the log that the member has
+    /// reported.
     pub(crate) fn summary_for(&self, url: &str) -> Option<LogSummary> {
         let latest = self.state.lock().reports.get(url).cloned();
         let remote_log = latest.and_then(|(report, _)| report.log);
@@ -161,8 +164,8 @@ impl PeerLogs {
         reports
     }
 
-    /// Whether a member with a forked history has not been outvoted. This node must not give up its
-    /// membership because such a member rejects it.
+    /// Whether there is a rival that has not been outvoted. If so, this node must not give up its
+    /// membership, even if that rival rejects it.
     pub(crate) fn has_rival(&self) -> bool {
         self.conflicting_reports()
             .iter()
@@ -202,8 +205,7 @@ impl PeerLogs {
             .any(|log| log.covers_commits_of(&local_log))
     }
 
-    /// Whether this node has only just started, and waits for any member that may be ahead of a
-    /// candidate.
+    /// Whether this node is still starting, and within `GRACE_ELECTION_TIMEOUTS` of its start.
     pub(crate) fn is_in_grace_period(&self) -> bool {
         let since = self.state.lock().starting_since;
         since.is_some_and(|since| since.elapsed() < self.election_timeout * GRACE_ELECTION_TIMEOUTS)
@@ -231,7 +233,10 @@ impl PeerLogs {
 
         let mut rivals = self.conflicting_reports();
         for rival in &mut rivals {
-            rival.has_quorum &= !is_quorum_refuted(rival, local_id, &local_log, &reports);
+            // Disregard a claimed quorum that the reports of this node's side contradict.
+            if is_quorum_refuted(rival, local_id, &local_log, &reports) {
+                rival.has_quorum = false;
+            }
         }
 
         // Yield to a rival that wins now, or else keep yielding to the side that won earlier.
@@ -241,7 +246,9 @@ impl PeerLogs {
         let outvoted_by = winners
             .map(|winner| winner.voters.clone())
             .chain([self.outvoted_by()])
-            .find(|winners| must_keep_yielding(winners, &local_log, local_voters, &reports));
+            .find(|winning_voters| {
+                must_keep_yielding(winning_voters, &local_log, local_voters, &reports)
+            });
         let is_outvoted = outvoted_by.is_some()
             || is_outvoted_by_rivals(voters, has_leader, &rivals)
             || (was_outvoted && should_stay_outvoted(&local_log, voters, &reports));
@@ -269,7 +276,7 @@ impl PeerLogs {
         !self.history.is_outvoted() && self.campaign_blocker().is_none()
     }
 
-    /// The member because of which this node does not campaign.
+    /// A member whose log is ahead of this starting node's, which keeps the node from campaigning.
     pub(crate) fn campaign_blocker(&self) -> Option<u64> {
         let local_log = self.summary_while_starting()?;
         self.find_member_ahead_of(&local_log)
@@ -283,7 +290,8 @@ impl PeerLogs {
         self.history.summary()
     }
 
-    /// The member because of which this starting node must not vote for the candidate.
+    /// A member whose log is ahead of the candidate's, so that this starting node must not vote for
+    /// the candidate. Always `None` once this node has caught up.
     fn find_member_ahead_of(&self, candidate: &LogSummary) -> Option<u64> {
         test_only_bug!("starting-node-votes" => return None);
         let local_log = self.summary_while_starting()?;
@@ -294,9 +302,8 @@ impl PeerLogs {
     }
 }
 
-/// Whether a member may have acknowledged writes that a candidate lacks. Members with another
-/// history than `local_log` do not count: they would keep a majority from electing any
-/// leader.
+/// Whether a member may have acknowledged writes that a candidate lacks. Members whose log has
+/// forked from `local_log` do not count: they would keep a majority from electing any leader.
 fn is_ahead(
     member: &LogReport,
     candidate: &LogSummary,
@@ -314,32 +321,30 @@ fn is_ahead(
     // Entries that are not known to be committed only count during the grace period, and not on a
     // learner, which cannot be elected. A member that reports no voters yet may be a voter.
     let is_learner = !member.voters.is_empty() && !member.voters.contains(&member.member_id);
-    candidate.lacks_committed_entry_of(log)
-        || (is_in_grace
-            && !is_learner
-            && log.last_term_and_index() > candidate.last_term_and_index())
+    let has_later_entries = log.last_term_and_index() > candidate.last_term_and_index();
+    candidate.lacks_committed_entry_of(log) || (is_in_grace && !is_learner && has_later_entries)
 }
 
 /// The voters according to the longest log that continues `local_log`; `None` if no report has such
-/// a log. An older copy of a disk does not know that its side has grown.
+/// a log. The local voters may be outdated, because this node's disk may be an older copy.
 fn latest_voters<'a>(
     local_log: &LogSummary,
     reports: &'a [LogReport],
 ) -> Option<&'a BTreeSet<u64>> {
-    let end = |report: &LogReport| {
+    let log_end = |report: &LogReport| {
         report
             .log
             .as_ref()
             .and_then(LogSummary::last_term_and_index)
     };
-    let later = reports
+    let continuations = reports
         .iter()
         .filter(|report| !report.voters.is_empty())
         .filter(|report| {
-            end(report) > local_log.last_term_and_index() && !report.conflicts_with(local_log)
+            log_end(report) > local_log.last_term_and_index() && !report.conflicts_with(local_log)
         });
-    later
-        .max_by_key(|report| end(report))
+    continuations
+        .max_by_key(|report| log_end(report))
         .map(|report| &report.voters)
 }
 
@@ -361,7 +366,7 @@ fn is_outvoted_by_rivals(
             .any(|rival| is_winning_rival(rival, voters, has_leader))
 }
 
-/// Whether some of the `voters` oppose, and the rest are no majority.
+/// Whether `opposing_voters` of the `voters` are enough to leave the rest without a majority.
 fn leaves_no_quorum(opposing_voters: usize, voters: &BTreeSet<u64>) -> bool {
     opposing_voters > 0 && voters.len() - opposing_voters <= voters.len() / 2
 }
@@ -391,21 +396,24 @@ fn is_quorum_refuted(
     let allies = reports
         .iter()
         .filter(|report| report.conflicts_with(remote_log) && !report.conflicts_with(local_log));
-    let side: BTreeSet<u64> = allies
+    let local_side: BTreeSet<u64> = allies
         .map(|ally| ally.member_id)
         .chain([local_id])
         .collect();
-    leaves_no_quorum(side.intersection(&rival.voters).count(), &rival.voters)
+    leaves_no_quorum(
+        local_side.intersection(&rival.voters).count(),
+        &rival.voters,
+    )
 }
 
-/// Whether a node must keep yielding to a side with the voters `winners`, even if none of them
+/// Whether a node must keep yielding to the side with `winning_voters`, even if none of them
 /// responds.
 ///
 /// If both sides have the same voters, no verdict is stored, because only one can have a quorum.
 /// Otherwise, only a member with this node's history can overturn the verdict, by showing that
 /// their side has grown or still serves.
 fn must_keep_yielding(
-    winners: &BTreeSet<u64>,
+    winning_voters: &BTreeSet<u64>,
     local_log: &LogSummary,
     voters: &BTreeSet<u64>,
     reports: &[LogReport],
@@ -419,10 +427,10 @@ fn must_keep_yielding(
     });
 
     let voters = latest_voters(local_log, &allies).unwrap_or(voters);
-    let is_side_serving = allies
+    let is_local_side_serving = allies
         .iter()
         .any(|ally| ally.has_quorum && !ally.is_outvoted);
-    winners != voters && winners.len() >= voters.len() && !is_side_serving
+    winning_voters != voters && winning_voters.len() >= voters.len() && !is_local_side_serving
 }
 
 /// Whether a node that was outvoted remains so although its rivals have no leader, which may only
@@ -476,6 +484,7 @@ mod tests {
             ..report(2, 3, Some(summary(&LOG, 3)))
         };
 
+        // The booleans say whether the member counts as ahead during and after the grace period.
         for (case, member, in_grace, after_grace) in [
             (
                 "committed",
@@ -524,7 +533,9 @@ mod tests {
             ..report(1, voters, None)
         };
 
-        for (case, voters, has_leader, conflicting, expected) in [
+        // The number of this node's voters, whether it has a leader, the reports of its rivals, and
+        // whether it is outvoted.
+        for (case, voter_count, has_leader, conflicting, expected) in [
             ("one of three", 3, false, vec![report(1, 3, None)], false),
             (
                 "one of three at two URLs",
@@ -552,7 +563,7 @@ mod tests {
             ("a leader of more", 3, true, vec![leader(5)], true),
             ("nobody", 0, false, vec![], false),
         ] {
-            let voters = (1..=voters).collect();
+            let voters = (1..=voter_count).collect();
             assert_eq!(
                 is_outvoted_by_rivals(&voters, has_leader, &conflicting),
                 expected,
@@ -620,8 +631,9 @@ mod tests {
             ("its side has more voters", vec![ally(5)], false),
             ("its side serves", vec![leader], false),
         ] {
-            let actual =
-                must_keep_yielding(&[1, 2, 3].into(), &local_log, &[1, 2].into(), &reports);
+            let winning_voters = BTreeSet::from([1, 2, 3]);
+            let local_voters = BTreeSet::from([1, 2]);
+            let actual = must_keep_yielding(&winning_voters, &local_log, &local_voters, &reports);
             assert_eq!(actual, expected, "{case}");
         }
     }
@@ -630,8 +642,10 @@ mod tests {
     fn quorum_of_disk_copies_of_running_members_is_refuted() {
         let local_log = summary(&LOG, 3);
         let rival = report(4, 4, Some(summary(&[(0, 0), (1, 7), (2, 9)], 2)));
+        // The rival needs three of its four voters. This node is voter 1, and `log` is voter 2's.
+        let local_id = 1;
         let is_refuted_with =
-            |log| is_quorum_refuted(&rival, 1, &local_log, &[report(2, 3, Some(log))]);
+            |log| is_quorum_refuted(&rival, local_id, &local_log, &[report(2, 3, Some(log))]);
 
         assert!(is_refuted_with(local_log.clone()));
         assert!(

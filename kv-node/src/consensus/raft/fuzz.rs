@@ -21,8 +21,26 @@ use crate::format::{
     types::{Attempt, Entry, Member, RaftPoint, SnapshotMeta, TypeConfig, Vote},
 };
 
-/// A decoder for each kind of frame, selected by the first byte of the input. It returns whether
-/// the frame is valid.
+/// The first byte of an input, which is the index of its decoder in [`DECODERS`].
+enum FrameKind {
+    AppendRequest,
+    VoteRequest,
+    TransferRequest,
+    SnapshotPreamble,
+    AppendResponse,
+    VoteResponse,
+    SnapshotResponse,
+    Attempt,
+    Command,
+    RaftPoint,
+    Vote,
+    SnapshotHeader,
+    LogRecord,
+    TransferResponse,
+    Membership,
+}
+
+/// A decoder for each [`FrameKind`], in the same order. It returns whether the frame is valid.
 const DECODERS: [fn(&[u8]) -> bool; 15] = [
     |frame| {
         check_zero_copy_frame(frame, format::peer::decode_append, |request| {
@@ -74,64 +92,78 @@ pub(crate) fn is_valid(input: &[u8]) -> bool {
 
 /// A valid input for every kind of frame.
 pub fn frame_seeds() -> Vec<Vec<u8>> {
-    let members = samples::membership;
+    let membership = samples::membership;
     let mut seeds = vec![
-        seed(2, &samples::transfer_request()),
-        seed(3, &samples::snapshot_preamble(members())),
-        seed(6, &samples::snapshot_response()),
-        seed(9, &samples::point(members())),
-        seed(11, &samples::header()),
-        seed(14, &samples::membership_with_unknown_field()),
+        seed(FrameKind::TransferRequest, &samples::transfer_request()),
+        seed(
+            FrameKind::SnapshotPreamble,
+            &samples::snapshot_preamble(membership()),
+        ),
+        seed(FrameKind::SnapshotResponse, &samples::snapshot_response()),
+        seed(FrameKind::RaftPoint, &samples::point(membership())),
+        seed(FrameKind::SnapshotHeader, &samples::header()),
+        seed(
+            FrameKind::Membership,
+            &samples::membership_with_unknown_field(),
+        ),
     ];
 
     seeds.extend(
         samples::append_requests()
             .iter()
-            .map(|request| seed(0, request)),
+            .map(|request| seed(FrameKind::AppendRequest, request)),
     );
     seeds.extend(
         samples::vote_requests()
             .iter()
-            .map(|request| seed(1, request)),
+            .map(|request| seed(FrameKind::VoteRequest, request)),
     );
     seeds.extend(
         samples::append_responses()
             .iter()
-            .map(|response| seed(4, response)),
+            .map(|response| seed(FrameKind::AppendResponse, response)),
     );
     seeds.extend(
         samples::vote_responses()
             .iter()
-            .map(|response| seed(5, response)),
+            .map(|response| seed(FrameKind::VoteResponse, response)),
     );
     seeds.extend(
         samples::attempts()
             .iter()
-            .map(|(_, attempt)| seed(7, attempt)),
+            .map(|(_, attempt)| seed(FrameKind::Attempt, attempt)),
     );
     seeds.extend(
         samples::commands()
             .iter()
-            .map(|(_, command)| seed(8, command)),
+            .map(|(_, command)| seed(FrameKind::Command, command)),
     );
-    seeds.extend(samples::votes().iter().map(|vote| seed(10, vote)));
+    seeds.extend(
+        samples::votes()
+            .iter()
+            .map(|vote| seed(FrameKind::Vote, vote)),
+    );
     seeds.extend(
         samples::transfer_responses()
             .iter()
-            .map(|response| seed(13, response)),
+            .map(|response| seed(FrameKind::TransferResponse, response)),
     );
 
-    // Decoder 12, `check_log_record`, takes the payload of a log record instead of a bare frame.
-    for entry in samples::entries(members()) {
+    // `check_log_record` takes the payload of a log record instead of a bare frame.
+    for entry in samples::entries(membership()) {
         let entry = to_wal(&entry).expect("it is small");
-        seeds.push([&[12], &entry.payload[..]].concat());
+        seeds.push([&[FrameKind::LogRecord as u8], &entry.payload[..]].concat());
     }
     seeds
 }
 
-/// Encodes a value as an input. `kind` is the index of its decoder in [`DECODERS`].
-fn seed(kind: u8, value: &impl Record) -> Vec<u8> {
-    [&[kind], &format::encode(value).expect("it is small")[..]].concat()
+/// Encodes a value as an input for the decoder of `kind`.
+fn seed(kind: FrameKind, value: &impl Record) -> Vec<u8> {
+    [
+        &[kind as u8],
+        &format::encode(value).expect("it is small")[..],
+    ]
+    .concat()
 }
 
 /// Decodes a frame, checks that its value survives a round trip, and passes the value to `check`.
@@ -178,8 +210,9 @@ fn check_append_request(request: &AppendEntriesRequest<TypeConfig>) {
 
 /// Decodes the payload of a log record: the kind of the entry, followed by a frame.
 fn check_log_record(payload: &[u8]) -> bool {
+    let any_position = Position::new(3, 17);
     let entry = kv_wal::Entry {
-        position: Position::new(3, 17),
+        position: any_position,
         payload: Bytes::copy_from_slice(payload),
     };
     match from_wal(entry) {

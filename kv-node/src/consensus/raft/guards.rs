@@ -14,10 +14,11 @@ use crate::format::types::TypeConfig;
 pub(crate) fn strip_later_term_commit(
     mut request: AppendEntriesRequest<TypeConfig>,
 ) -> AppendEntriesRequest<TypeConfig> {
-    let term = request.vote.leader_id.term;
-    request
-        .leader_commit
-        .take_if(|commit| **commit.committed_leader_id() > term);
+    let request_term = request.vote.leader_id.term;
+    request.leader_commit.take_if(|commit| {
+        let commit_term = **commit.committed_leader_id();
+        commit_term > request_term
+    });
     request
 }
 
@@ -78,6 +79,7 @@ mod tests {
             let applied_index = Arc::new(watch::Sender::new(None));
             let instruments = Default::default();
             let stop_token = Default::default();
+            let frozen_clock = ClusterClock::new(Arc::new(Duration::default));
             let machine = StateMachine::new(
                 RaftStorage {
                     wal: wal.clone(),
@@ -86,7 +88,7 @@ mod tests {
                 },
                 Hub::new(store.clone()),
                 applied_index,
-                ClusterClock::new(Arc::new(Duration::default)),
+                frozen_clock,
                 network.snapshot_transfers().clone(),
                 instruments,
                 stop_token,
@@ -125,10 +127,10 @@ mod tests {
         }
     }
 
-    /// A request with the first `entries` entries of the leader's log.
+    /// A request with the first `entry_count` entries of the leader's log.
     fn append_request(
         vote: Vote,
-        entries: u64,
+        entry_count: u64,
         commit: Option<LogId>,
     ) -> AppendEntriesRequest<TypeConfig> {
         let entry = |index| Entry {
@@ -138,7 +140,7 @@ mod tests {
         AppendEntriesRequest {
             vote,
             prev_log_id: None,
-            entries: (0..entries).map(entry).collect(),
+            entries: (0..entry_count).map(entry).collect(),
             leader_commit: commit,
         }
     }

@@ -48,7 +48,8 @@ const QUEUED_MAX: usize = 16;
 /// of them a second.
 const DEDUP_WINDOW: Duration = Duration::from_millis(5);
 
-/// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
+/// The contents of a heartbeat: the leader's vote, the follower's last acknowledged entry, and the
+/// last committed entry.
 type HeartbeatContent = (Vote, Option<LogId>, Option<LogId>);
 
 /// The leader's side: the stream of heartbeats to one peer, and the term for which it was opened.
@@ -134,11 +135,11 @@ async fn run_stream(
     loop {
         tokio::select! {
             response = responses.next() => {
-                let (Some(response), Some(first)) = (response, in_flight.pop_front()) else {
+                let (Some(response), Some(reply)) = (response, in_flight.pop_front()) else {
                     return;
                 };
                 let is_broken = response.is_err();
-                let _ = first.send(decode_append_response(response));
+                let _ = reply.send(decode_append_response(response));
                 if is_broken {
                     return;
                 }
@@ -196,9 +197,12 @@ impl HeartbeatResponder {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendResult<TypeConfig>> {
         if !self.matches_stored_state(&request) {
+            // The response may depend on the disk, so openraft has to produce it.
             let responses = self.raft.stream_append(stream::iter([request]));
             let response = std::pin::pin!(responses).next().await?.ok()?;
             test_only_bug!("older-disk-goes-on" => return Some(response));
+            // A heartbeat refers to an entry that this node has acknowledged, so a conflict means
+            // that its disk was rolled back.
             if let Err(AppendError::Conflict { log_id: lost, .. }) = response {
                 tracing::error!(
                     "the log lacks entry {}, which this member has confirmed",
@@ -210,16 +214,18 @@ impl HeartbeatResponder {
             return Some(response);
         }
 
-        let matching = request.prev_log_id;
+        let matched_log_id = request.prev_log_id;
         self.forward_to_raft(request);
-        Some(Ok(matching))
+        Some(Ok(matched_log_id))
     }
 
     /// Tells openraft who leads and what is committed, without waiting for it.
     fn forward_to_raft(&self, request: AppendEntriesRequest<TypeConfig>) {
         let content = (request.vote, request.prev_log_id, request.leader_commit);
         let mut last_forwarded = self.last_forwarded.lock();
-        if last_forwarded.is_some_and(|(last, at)| last == content && at.elapsed() < DEDUP_WINDOW) {
+        let is_duplicate =
+            last_forwarded.is_some_and(|(last, at)| last == content && at.elapsed() < DEDUP_WINDOW);
+        if is_duplicate {
             return;
         }
 

@@ -60,7 +60,7 @@ struct ContactState {
     activity: LeaderActivity,
     /// The latest term whose leader transferred its leadership.
     transferred_term: u64,
-    /// The highest index that a leader has called committed.
+    /// The highest index that a leader has reported as committed.
     committed: u64,
     /// When `committed` last rose.
     committed_at: Instant,
@@ -111,7 +111,8 @@ impl LeaderContact {
         LeaderContact(Arc::new(Mutex::new(state)))
     }
 
-    /// Records a sign of life from the leader of a term, and the index that it calls committed.
+    /// Records a sign of life from the leader of a term, and the index that it reports as
+    /// committed.
     pub(crate) fn record_contact(&self, term: u64, committed: u64) {
         let mut state = self.0.lock();
         if committed > state.committed {
@@ -151,8 +152,8 @@ impl LeaderContact {
         self.0.lock().activity.rejected_candidates += 1;
     }
 
-    /// Treats a leader for a while as if its connection were lost. It is replaced only if a
-    /// majority does so.
+    /// Treats a leader as if its connection were lost, for `duration`. The leader is only replaced
+    /// if a majority of the voters does the same.
     ///
     /// If the leader has been silent for `silence_threshold`, it counts as disconnected only from
     /// its next sign of life: it may be paused, and gets the whole election timeout to resume.
@@ -204,8 +205,8 @@ impl LeaderContact {
         }
     }
 
-    /// Whether a request from the leader of a term has to wait. That ends with a transfer, because
-    /// the successor needs all entries.
+    /// Whether a request from the leader of a term has to wait. Nothing waits once that leader
+    /// transfers its leadership, because the successor needs all entries.
     pub(crate) fn should_delay_request(&self, term: u64) -> bool {
         let mut state = self.0.lock();
         state.transferred_term != term
@@ -236,7 +237,7 @@ impl LeaderContact {
         self.0.lock().last_contact.elapsed()
     }
 
-    /// The highest index that a leader has called committed.
+    /// The highest index that a leader has reported as committed.
     pub(crate) fn committed(&self) -> u64 {
         self.0.lock().committed
     }
@@ -256,7 +257,7 @@ pub(crate) struct Leadership {
     all_metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     contact: LeaderContact,
     election_timeout: Duration,
-    /// The last leader other than this node.
+    /// The cached record of the last leader other than this node.
     remote_leader: Arc<Mutex<Option<RemoteLeader>>>,
     /// The faults that separate this node from its cluster, and so keep it from serving clients.
     serving: Arc<ServingState>,
@@ -266,7 +267,7 @@ struct RemoteLeader {
     id: u64,
     member: Arc<Member>,
     /// The log ID of the membership from which `member` was copied.
-    membership: Option<LogId>,
+    membership_log_id: Option<LogId>,
 }
 
 impl Leadership {
@@ -287,7 +288,6 @@ impl Leadership {
         }
     }
 
-    /// The election timeout. Operators choose it by the round trips of their network.
     pub(crate) fn election_timeout(&self) -> Duration {
         self.election_timeout
     }
@@ -317,8 +317,8 @@ impl Leadership {
     }
 
     /// Whether the leader has neither handled this node's calls nor committed anything for some
-    /// time. A leader that has lost its quorum still sends heartbeats at intervals, and for each
-    /// read.
+    /// time. Heartbeats do not show this, because a leader that has lost its quorum still sends
+    /// them, periodically and for each read.
     pub(crate) fn has_stalled_leader(&self) -> bool {
         let limit = self.tick_interval() * limits::UNANSWERED_TICKS;
         self.serving.unanswered_for() > limit
@@ -356,7 +356,7 @@ impl Leadership {
         let mut cache = self.remote_leader.lock();
         if let Some(cached) = &*cache
             && cached.id == id
-            && cached.membership == *membership.log_id()
+            && cached.membership_log_id == *membership.log_id()
         {
             return Some(cached.member.clone());
         }
@@ -365,7 +365,7 @@ impl Leadership {
         *cache = Some(RemoteLeader {
             id,
             member: member.clone(),
-            membership: *membership.log_id(),
+            membership_log_id: *membership.log_id(),
         });
         Some(member)
     }
@@ -385,7 +385,7 @@ impl Leadership {
     /// The leader's ID, unless the leader is considered lost.
     pub(crate) fn live_leader_id(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
         let is_silent = if metrics.state == ServerState::Leader {
-            // A sole voter is a quorum by itself, and needs no acknowledgements.
+            // A sole voter is its own quorum, and needs no acknowledgements.
             let is_sole_voter = metrics.membership_config.membership().voter_ids().count() == 1;
             !is_sole_voter
                 && metrics
@@ -496,7 +496,10 @@ mod tests {
         contact.delay_requests(SECOND);
         assert!(!contact.should_delay_request(5));
 
-        contact.distrust(Vote::new(5, 1).leader_id, 3 * SECOND, SECOND);
+        let leader_of_term_5 = Vote::new(5, 1).leader_id;
+        let distrust_duration = 3 * SECOND;
+        let silence_threshold = SECOND;
+        contact.distrust(leader_of_term_5, distrust_duration, silence_threshold);
         assert!(!contact.should_delay_request(5));
         contact.delay_requests(SECOND);
         assert!(contact.should_delay_request(5));

@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// Streams that require a leader are ended after this many checks without one. Checks are half an
-/// election timeout apart, and a leader is considered lost after one and a half, so streams end
-/// after about three, as in etcd.
+/// election timeout apart, and a leader is considered lost after 1.5 election timeouts, so streams
+/// end after about three election timeouts, as in etcd.
 const LEADERLESS_CHECKS: u32 = 3;
 
 /// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and
@@ -25,16 +25,17 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let election_timeout = leadership.election_timeout();
     // `has_leader` turns false only after the leader has been silent for a leader lease, so that
     // time is subtracted from the limit.
-    let long_outage =
+    let long_leaderless_after =
         leadership.tick_interval() * limits::UNANSWERED_TICKS - leader_lease(election_timeout);
     let mut leaderless_checks = 0_u32;
+    let check_interval = election_timeout / 2;
     let sample_gap = election_timeout / 50;
     let has_working_leader = || leadership.has_leader() && !leadership.has_stalled_leader();
 
     loop {
-        tokio::time::sleep(election_timeout / 2 - sample_gap).await;
-        // After a pause of the process, timers fire before the leader's messages are read. So a
-        // check has two samples.
+        tokio::time::sleep(check_interval - sample_gap).await;
+        // After a pause of the process, timers fire before the leader's messages are read. So each
+        // check takes two samples, and only fails if neither finds a working leader.
         let had_leader = has_working_leader();
         tokio::time::sleep(sample_gap).await;
         leaderless_checks = next_streak(leaderless_checks, !had_leader && !has_working_leader());
@@ -43,7 +44,8 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
         serving.leaderless.send_if_modified(|leaderless| {
             std::mem::replace(leaderless, is_leaderless) != is_leaderless
         });
-        let is_long = election_timeout / 2 * leaderless_checks >= long_outage;
+        let leaderless_for = check_interval * leaderless_checks;
+        let is_long = leaderless_for >= long_leaderless_after;
         serving.is_long_leaderless.store(is_long, Ordering::Relaxed);
     }
 }
@@ -51,11 +53,11 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
 /// Counts and logs changes of the leader.
 pub(crate) async fn count_leader_changes(raft: Raft) {
     let changes = metrics::leader_changes();
-    let mut metrics = RoleWatcher::new(&raft);
+    let mut watcher = RoleWatcher::new(&raft);
     let mut last_leader = None;
 
     loop {
-        let leader = metrics.borrow_and_update().current_leader;
+        let leader = watcher.borrow_and_update().current_leader;
         if leader.is_some() && leader != last_leader {
             // The first leader after this node starts does not count as a change.
             if last_leader.is_some() {
@@ -68,7 +70,7 @@ pub(crate) async fn count_leader_changes(raft: Raft) {
             last_leader = leader;
         }
 
-        if metrics.changed().await.is_err() {
+        if watcher.changed().await.is_err() {
             return;
         }
     }

@@ -5,8 +5,8 @@
 //! flush; the log's thread calls the callback after it.
 //!
 //! A restarted node applies only what the next leader reports as committed. The committed index is
-//! stored all the same, without a sync of its own, so that the node refuses a leader that lacks
-//! those entries.
+//! still stored, without a separate sync, so that the node refuses a leader that lacks those
+//! entries.
 
 use std::{
     collections::BTreeMap,
@@ -69,9 +69,9 @@ pub struct LogStore {
     extent: Arc<watch::Sender<LogExtent>>,
     /// The terms of this log, with which a leader's log must agree for this node to follow it.
     history: TermHistory,
-    /// The last committed entry, until the next append stores it as the log's commit mark. The log
-    /// writes a mark only with its next batch, so a mark that was queued alone would stay in the
-    /// queue and look like a stalled disk.
+    /// The last committed entry, until the next append stores it as the log's commit mark (its
+    /// record of the committed index). The log writes a mark only with its next batch, so a mark
+    /// that was queued alone would stay in the queue and look like a stalled disk.
     unsaved_commit: Option<LogId>,
     /// The entries that change the membership, by index, from when they are appended until they are
     /// to be applied.
@@ -236,9 +236,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let range = to_half_open(&range);
-        let first = self.wal.purged().map_or(0, |purged| purged.index + 1);
+        let first_unpurged = self.wal.purged().map_or(0, |purged| purged.index + 1);
         let end = self.wal.last().map_or(0, |last| last.index + 1);
 
+        // Take out the membership changes before the end of the range, and keep the later ones.
         let mut changes = self.membership_changes.lock();
         let later = changes.split_off(&range.end);
         let mut changes_to_apply = std::mem::replace(&mut *changes, later);
@@ -246,13 +247,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
         let indexes = range.start..range.end.min(end);
         futures::stream::iter(indexes.map(move |index| {
-            let stored = self.wal.position(index).filter(|_| index >= first);
-            let Some(stored) = stored else {
+            let logged_position = self.wal.position(index).filter(|_| index >= first_unpurged);
+            let Some(logged_position) = logged_position else {
                 return Err(io::Error::other(format!(
                     "the log entry {index} is purged, but not applied"
                 )));
             };
-            let log_id = log_id(stored);
+            let log_id = log_id(logged_position);
 
             // A change may have been truncated, and replaced by another entry.
             let change = changes_to_apply
@@ -308,6 +309,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             })
             .map(|entry| to_wal(&entry))
             .collect::<io::Result<Vec<_>>>()?;
+        // This can also add the random ID of a new term to that term's first entry.
         self.history.record_appended(&mut entries);
 
         if let Some(committed) = self.unsaved_commit.take() {
@@ -319,14 +321,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
 
         test_only_bug!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
-        let last = entries.last().map_or(0, |entry| entry.position.index);
-        self.instruments.record_stage(Stage::Appended, last);
+        let last_index = entries.last().map_or(0, |entry| entry.position.index);
+        self.instruments.record_stage(Stage::Appended, last_index);
         let instruments = self.instruments.clone();
         self.wal.append(entries, move |result| {
-            instruments.record_stage(Stage::Synced, last);
+            instruments.record_stage(Stage::Synced, last_index);
             callback.io_completed(result);
         });
-        self.extent.send_modify(|extent| extent.appended = last);
+        self.extent
+            .send_modify(|extent| extent.appended = last_index);
         Ok(())
     }
 

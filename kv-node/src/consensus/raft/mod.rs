@@ -22,8 +22,8 @@
 //! - For reports to operators.
 //!
 //! Never use them as an upper bound on what was acknowledged, or as proof of leadership. A read
-//! index gives both. The vote comes from the log, and the applied index from the state machine. To
-//! read the membership after a read barrier, first call `ReadIndex::wait_for_metrics`.
+//! index gives both. Read the current vote from the log, and the applied index from the state
+//! machine. To read the membership after a read barrier, first call `ReadIndex::wait_for_metrics`.
 
 pub(crate) mod closing;
 pub(crate) mod elections;

@@ -2,8 +2,8 @@
 //! returns with an older copy of its disk.
 //!
 //! Raft relies on every member keeping its vote and the entries that it has confirmed. A restored
-//! virtual machine or volume has lost some of them, and cannot tell by itself. So its peers
-//! remember, as long as they run, and it asks them when it starts.
+//! virtual machine or volume has lost some of them, and cannot detect that locally. So each node
+//! keeps its peers' acknowledgements in memory, and a starting member asks the others for its own.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -56,11 +56,11 @@ impl Promises {
         self.0.lock().get(&member).copied().unwrap_or_default()
     }
 
-    /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of
-    /// this term.
-    pub(crate) fn is_broken(&self, member: u64, term: u64, index: u64) -> bool {
+    /// Whether a member that now lacks the entry at `missing_index` had acknowledged it to the
+    /// leader of `term`.
+    pub(crate) fn is_broken(&self, member: u64, term: u64, missing_index: u64) -> bool {
         let promise = self.latest_promise(member);
-        promise.term == term && promise.index >= Some(index)
+        promise.term == term && promise.index >= Some(missing_index)
     }
 }
 
@@ -68,7 +68,10 @@ impl Promises {
 mod tests {
     use super::*;
 
-    fn entry(term: u64, index: u64) -> Promise {
+    const MEMBER: u64 = 5;
+    const OTHER_MEMBER: u64 = 6;
+
+    fn entry_promise(term: u64, index: u64) -> Promise {
         Promise {
             term,
             index: Some(index),
@@ -79,25 +82,26 @@ mod tests {
     fn promise_of_a_later_term_supersedes_a_higher_index() {
         let promises = Promises::default();
         for promise in [
-            entry(2, 9),
-            entry(2, 7),
+            entry_promise(2, 9),
+            entry_promise(2, 7),
             Promise::from_vote(2),
-            entry(1, 30),
+            entry_promise(1, 30),
         ] {
-            promises.record(5, promise);
+            promises.record(MEMBER, promise);
         }
 
-        assert_eq!(promises.latest_promise(5), entry(2, 9));
-        assert!(promises.is_broken(5, 2, 9));
+        assert_eq!(promises.latest_promise(MEMBER), entry_promise(2, 9));
+        assert!(promises.is_broken(MEMBER, 2, 9));
         assert!(
-            !promises.is_broken(5, 2, 10)
-                && !promises.is_broken(5, 3, 9)
-                && !promises.is_broken(6, 2, 9)
+            !promises.is_broken(MEMBER, 2, 10)
+                && !promises.is_broken(MEMBER, 3, 9)
+                && !promises.is_broken(OTHER_MEMBER, 2, 9)
         );
 
-        promises.record(5, Promise::from_vote(3));
+        promises.record(MEMBER, Promise::from_vote(3));
         assert!(
-            entry(3, 4) > promises.latest_promise(5) && entry(2, 9) < promises.latest_promise(5)
+            entry_promise(3, 4) > promises.latest_promise(MEMBER)
+                && entry_promise(2, 9) < promises.latest_promise(MEMBER)
         );
     }
 }

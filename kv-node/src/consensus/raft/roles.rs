@@ -1,8 +1,8 @@
 //! Waits for changes of the vote, the leader, the members, or this node's role.
 //!
 //! openraft's server metrics also contain the time of the last message from the leader. On a
-//! follower, each request would wake all tasks that wait for them. Here it wakes only
-//! `notify_role_changes`, which wakes the others if something else has changed.
+//! follower, each request would therefore wake all tasks that watch them. With [`RoleWatcher`], it
+//! wakes only `notify_role_changes`, which wakes the other tasks if another field has changed.
 
 use std::{
     ops::Deref,
@@ -19,7 +19,7 @@ use crate::format::types::TypeConfig;
 
 type Metrics = RaftServerMetrics<TypeConfig>;
 
-/// The server metrics of one node.
+/// A receiver of one node's server metrics that ignores changes of the leader's contact time.
 #[derive(Clone)]
 pub(crate) struct RoleWatcher {
     metrics: WatchReceiverOf<TypeConfig, Metrics>,
@@ -51,7 +51,7 @@ impl RoleWatcher {
         self.metrics.borrow_watched()
     }
 
-    /// Also marks the changes so far as seen.
+    /// Like [`RoleWatcher::borrow_watched`], but also marks the changes so far as seen.
     pub(crate) fn borrow_and_update(&mut self) -> impl Deref<Target = Metrics> {
         self.changes.mark_unchanged();
         self.metrics.borrow_watched()
@@ -86,7 +86,8 @@ async fn notify_role_changes(
                 memberships.map(|members| *members.log_id()),
             )
         };
-        if previous.replace(current) != Some(current) {
+        if previous != Some(current) {
+            previous = Some(current);
             sender.send_replace(());
         }
     }

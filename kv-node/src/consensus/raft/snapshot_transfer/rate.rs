@@ -2,9 +2,9 @@
 //! and no clock.
 //!
 //! One write in a hundred may be slow, which keeps the 99th percentile below the latency that
-//! counts as slow ([`super::write_stats`]). After a period with more, the rate falls. It rises
-//! again only once enough time has passed to make up for them, because probing for the limit is
-//! what makes writes slow.
+//! counts as slow ([`super::write_stats`]). After a period with more slow writes, the rate falls.
+//! It is then held until the share of slow writes is back to the permitted one, because raising the
+//! rate to find its limit is what makes writes slow.
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ const CATCH_UP_FACTOR: f64 = 2.0;
 /// A transfer is clearly above its lowest permitted rate if it exceeds this multiple of it.
 const ABOVE_FLOOR_FACTOR: f64 = 1.25;
 /// The share of writes that may be slow.
-const SLOW_SHARE: f64 = 0.01;
+const SLOW_SHARE_MAX: f64 = 0.01;
 /// Factors for the rate after a period. It grows by a factor too, because machines differ by orders
 /// of magnitude.
 const INCREASE_FACTOR: f64 = 1.1;
 const DECREASE_FACTOR: f64 = 0.7;
 /// The longest time for which slow writes keep the rate from rising. They may have had another
 /// cause.
-const HOLD_MAX_S: f64 = 10.0;
+const HOLD_SECONDS_MAX: f64 = 10.0;
 
 /// What happened during a period.
 #[derive(Debug, Clone, Copy)]
@@ -51,13 +51,13 @@ impl PeriodStats {
         bytes as f64 / self.length.as_secs_f64()
     }
 
-    /// The rate that is granted whatever it does to clients.
+    /// The lowest permitted rate, which applies even if it slows clients down.
     fn rate_floor(&self) -> f64 {
         RATE_MIN.max(CATCH_UP_FACTOR * self.per_second(self.written_bytes))
     }
 
-    /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the
-    /// clients.
+    /// Whether the transfer was clearly above the floor. If not, lowering its rate would
+    /// hardly help the clients.
     pub(super) fn is_above_rate_floor(&self) -> bool {
         self.per_second(self.sent_bytes) > ABOVE_FLOOR_FACTOR * self.rate_floor()
     }
@@ -67,9 +67,9 @@ impl PeriodStats {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TransferRate {
     bytes_per_second: f64,
-    /// How long it takes, without further slow writes, until their share is the permitted one
-    /// again.
-    hold_s: f64,
+    /// For how long the rate must not rise: the time without further slow writes after which their
+    /// share is the permitted one again.
+    hold_seconds: f64,
 }
 
 impl TransferRate {
@@ -80,7 +80,7 @@ impl TransferRate {
             } else {
                 UNLIMITED_RATE
             },
-            hold_s: 0.0,
+            hold_seconds: 0.0,
         }
     }
 
@@ -91,18 +91,20 @@ impl TransferRate {
     /// The rate for the period that follows `period`.
     pub(super) fn adjust(self, period: &PeriodStats) -> TransferRate {
         if !period.has_clients {
-            return TransferRate::new(false);
+            return TransferRate::new(period.has_clients);
         }
 
-        // Positive if more writes were slow than permitted.
         let slow_share = period.slow_writes as f64 / period.writes.max(1) as f64;
-        let excess = slow_share / SLOW_SHARE - 1.0;
-        let hold_s = (self.hold_s + excess * period.length.as_secs_f64()).clamp(0.0, HOLD_MAX_S);
+        // -1 without slow writes, 0 at the permitted share, and 1 at twice that share. So a period
+        // with twice the permitted share is made up for by an equally long one without slow writes.
+        let excess = slow_share / SLOW_SHARE_MAX - 1.0;
+        let hold_seconds =
+            (self.hold_seconds + excess * period.length.as_secs_f64()).clamp(0.0, HOLD_SECONDS_MAX);
 
         let actual_rate = period.per_second(period.sent_bytes);
         let target_rate = if excess > 0.0 && period.is_above_rate_floor() {
             self.bytes_per_second.min(actual_rate) * DECREASE_FACTOR
-        } else if hold_s > 0.0 {
+        } else if hold_seconds > 0.0 {
             self.bytes_per_second
         } else {
             self.bytes_per_second * INCREASE_FACTOR
@@ -113,7 +115,7 @@ impl TransferRate {
         let ceiling = INITIAL_RATE.max(2.0 * actual_rate);
         TransferRate {
             bytes_per_second: target_rate.min(ceiling).max(period.rate_floor()),
-            hold_s,
+            hold_seconds,
         }
     }
 }
@@ -187,7 +189,8 @@ mod tests {
 
         #[test]
         fn rate_never_falls_below_the_floor(periods in prop::collection::vec(period(), 1..50)) {
-            let mut rate = TransferRate::new(true);
+            let has_clients = true;
+            let mut rate = TransferRate::new(has_clients);
             for period in periods {
                 rate = rate.adjust(&period);
                 let permitted = rate.bytes_per_second();
@@ -201,20 +204,30 @@ mod tests {
             has_clients: bool,
             limit in 15.0 * MIB..2000.0 * MIB,
             // Slow writes per period, below and above `limit`. 10 are permitted.
-            usual in 0..5_u64,
-            overloaded in 11..400_u64,
+            usual_slow_writes in 0..5_u64,
+            overloaded_slow_writes in 11..400_u64,
         ) {
-            let slow = |sent| if sent > limit { overloaded } else { usual };
-            let (mean, slow_share) = simulate_transfer(TransferRate::new(has_clients), 4000.0 * MIB, slow);
+            let slow_writes_at = |rate| {
+                if rate > limit { overloaded_slow_writes } else { usual_slow_writes }
+            };
+            let (mean, slow_share) =
+                simulate_transfer(TransferRate::new(has_clients), 4000.0 * MIB, slow_writes_at);
             prop_assert!(mean > 0.65 * limit, "{mean}");
-            // Stalls of nearly half a period are only made up for in part.
-            prop_assert!(slow_share < if overloaded < 200 { 0.011 } else { 0.015 }, "{slow_share}");
+            // With very many slow writes, `HOLD_SECONDS_MAX` ends the hold before they are made up
+            // for, so their share ends up higher.
+            let slow_share_max = if overloaded_slow_writes < 200 { 0.011 } else { 0.015 };
+            prop_assert!(slow_share < slow_share_max, "{slow_share}");
         }
 
         #[test]
-        fn harmless_transfer_runs_at_full_speed(fastest in MIB..4000.0 * MIB, usual in 0..10_u64) {
-            let (mean, _) = simulate_transfer(TransferRate::new(true), fastest, |_| usual);
-            prop_assert!(mean > 0.999 * fastest, "{mean}");
+        fn harmless_transfer_runs_at_full_speed(
+            rate_max in MIB..4000.0 * MIB,
+            usual_slow_writes in 0..10_u64,
+        ) {
+            let has_clients = true;
+            let (mean, _) =
+                simulate_transfer(TransferRate::new(has_clients), rate_max, |_| usual_slow_writes);
+            prop_assert!(mean > 0.999 * rate_max, "{mean}");
         }
     }
 }

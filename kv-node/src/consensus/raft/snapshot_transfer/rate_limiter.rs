@@ -34,12 +34,12 @@ struct TokenBucket {
     credit_bytes: f64,
     refilled_at: Instant,
     period_start: Instant,
-    totals_before: WriteTotals,
+    totals_at_period_start: WriteTotals,
     sent_bytes: u64,
 }
 
 impl RateLimiter {
-    /// Creates a rate limiter that throttles its stream in favour of `write_stats`.
+    /// Creates a rate limiter that slows its stream down when `write_stats` reports slow writes.
     pub(crate) fn new(write_stats: WriteStats) -> RateLimiter {
         RateLimiter {
             write_stats,
@@ -78,11 +78,12 @@ impl TokenBucket {
             credit_bytes: burst_bytes(rate),
             refilled_at: now,
             period_start: now,
-            totals_before: write_stats.totals(),
+            totals_at_period_start: write_stats.totals(),
             sent_bytes: 0,
         }
     }
 
+    /// Adds the credit for the time since the last call, and adjusts the rate if a period is over.
     fn refill(&mut self, write_stats: &WriteStats) {
         let now = Instant::now();
         let elapsed = now - std::mem::replace(&mut self.refilled_at, now);
@@ -95,7 +96,7 @@ impl TokenBucket {
 
     fn end_period(&mut self, now: Instant, write_stats: &WriteStats) {
         let totals = write_stats.totals();
-        let before = std::mem::replace(&mut self.totals_before, totals);
+        let before = std::mem::replace(&mut self.totals_at_period_start, totals);
         let period = PeriodStats {
             length: now - std::mem::replace(&mut self.period_start, now),
             sent_bytes: std::mem::take(&mut self.sent_bytes),
@@ -131,18 +132,20 @@ mod tests {
 
     const PIECE_BYTES: usize = 256 << 10;
     const PIECES_PER_MIB: u64 = 4;
+    const SMALL_WRITE_BYTES: usize = 100;
     /// The unit of write latencies, and the time between two pieces at full speed: 250 MiB/s.
     const STEP: Duration = Duration::from_millis(1);
 
-    /// A transfer beside a client, whose writes take the milliseconds that `latency` returns for
-    /// the MiB sent in the last 100 ms.
+    /// A transfer that competes with a simulated client.
     struct Fixture {
         limiter: RateLimiter,
+        /// The pieces sent since the client last computed its latency.
         pieces: Arc<AtomicU64>,
     }
 
     impl Fixture {
         /// Starts a client that writes `bytes` every 10 ms, and lets it establish a baseline.
+        /// `latency` maps the MiB transferred in the last 100 ms to the milliseconds per write.
         async fn with_client(
             bytes: usize,
             latency: impl Fn(u64) -> u32 + Send + 'static,
@@ -155,10 +158,11 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
             tokio::spawn(async move {
                 loop {
-                    let took = STEP * latency(sent.swap(0, Ordering::Relaxed) / PIECES_PER_MIB);
+                    let recent_mib = sent.swap(0, Ordering::Relaxed) / PIECES_PER_MIB;
+                    let write_latency = STEP * latency(recent_mib);
                     for _ in 0..10 {
                         sleep(10 * STEP).await;
-                        write_stats.record_write(Instant::now() - took, bytes);
+                        write_stats.record_write(Instant::now() - write_latency, bytes);
                     }
                 }
             });
@@ -194,8 +198,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn latency_caused_by_a_transfer_does_not_raise_the_baseline() {
-        // Each 20 MiB/s add a millisecond to four, so writes are slow from 80 MiB/s.
-        let mut fixture = Fixture::with_client(100, |mib| 4 + mib as u32 / 2).await;
+        // A write takes 4 ms, plus 1 ms for each 20 MiB/s of the transfer. From 80 MiB/s, it takes
+        // about twice the baseline, which counts as slow.
+        let mut fixture = Fixture::with_client(SMALL_WRITE_BYTES, |mib| 4 + mib as u32 / 2).await;
         fixture.send_for(60).await;
         let rate = fixture.send_for(30).await;
         assert!((40..80).contains(&rate), "{rate}");
@@ -203,9 +208,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_speeds_up_again_if_it_is_not_the_cause_of_slow_writes() {
+        // Writes become slow one second into the transfer, whatever its rate.
         let slow_from = Instant::now() + Duration::from_secs(7);
         let latency = move |_| if Instant::now() < slow_from { 4 } else { 40 };
-        let mut fixture = Fixture::with_client(100, latency).await;
+        let mut fixture = Fixture::with_client(SMALL_WRITE_BYTES, latency).await;
 
         let throttled_rate = fixture.send_for(10).await;
         assert!(throttled_rate < 20, "{throttled_rate}");

@@ -76,13 +76,14 @@ impl ReceivePermit {
         let first = next_frame(&mut frames)
             .await?
             .ok_or_else(|| rejection_status("it is empty"))?;
-        let first_chunk = kv_store::chunk_number(&first.payload).map_err(rejection_status)?;
+        let first_chunk_number =
+            kv_store::chunk_number(&first.payload).map_err(rejection_status)?;
 
-        let can_resume = self
-            .partial_install(&header)
-            .is_some_and(|install| first_chunk > 0 && install.progress().chunks == first_chunk);
+        let can_resume = self.partial_install(&header).is_some_and(|install| {
+            first_chunk_number > 0 && install.progress().chunks == first_chunk_number
+        });
         let install = if can_resume && let Some(partial) = self.0.take() {
-            tracing::info!(chunks = first_chunk, "resuming a snapshot transfer");
+            tracing::info!(chunks = first_chunk_number, "resuming a snapshot transfer");
             partial.install
         } else {
             discard(self.0.take()).await;
@@ -165,7 +166,8 @@ async fn receive_chunks(
     mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
 ) -> Result<(Install, Option<Status>), Status> {
     let (sender, chunks) = mpsc::channel(QUEUE_CHUNKS);
-    let feed = async move {
+    // Resolves to the stream's error, if it has one.
+    let queue_chunks = async move {
         loop {
             let frame = match next_frame(&mut frames).await {
                 Ok(Some(frame)) => frame,
@@ -179,7 +181,7 @@ async fn receive_chunks(
         }
     };
 
-    let (stream_error, written) = tokio::join!(feed, write_chunks(install, chunks));
+    let (stream_error, written) = tokio::join!(queue_chunks, write_chunks(install, chunks));
     Ok((written?, stream_error))
 }
 
@@ -199,6 +201,7 @@ async fn write_chunks(
     mut install: Install,
     mut chunks: mpsc::Receiver<Bytes>,
 ) -> Result<Install, Status> {
+    // A single-threaded runtime, as in simulations, has no other thread that could block.
     if is_single_threaded() {
         while let Some(chunk) = chunks.recv().await {
             install.push(&chunk).map_err(rejection_status)?;
