@@ -11,6 +11,7 @@ async fn embedded_node_runs_with_open_and_start_or_with_run_node() {
     let address = &launcher.machines[0].client_address;
     let url = format!("http://{address}/v1/kv/a");
 
+    // The first way to run a node: open, start and stop it in separate steps.
     let mut running = Running::open(config()).await.unwrap();
     let node = running.start(Env::real()).await.unwrap();
     wait_until_ready(address).await;
@@ -20,7 +21,7 @@ async fn embedded_node_runs_with_open_and_start_or_with_run_node() {
     drop(node);
 
     let mut value = String::new();
-    // `run_node` stops the node when this future completes.
+    // The second way: `run_node`, which stops the node when this future completes.
     let read = async {
         wait_until_ready(address).await;
         value = reqwest::get(&url).await.unwrap().text().await.unwrap();

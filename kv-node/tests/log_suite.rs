@@ -19,7 +19,7 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, ()>;
 
 #[derive(Clone, Default)]
 pub(crate) struct MinimalStateMachine {
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
     /// Shared with the builder, because its snapshot becomes the current one of the state machine.
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
@@ -30,7 +30,7 @@ impl RaftSnapshotBuilder<TypeConfig> for MinimalStateMachine {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta = SnapshotMeta {
-            last_log_id: self.applied,
+            last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
         };
         *self.snapshot.lock() = Some(meta.clone());
@@ -43,7 +43,7 @@ impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
     type SnapshotBuilder = MinimalStateMachine;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.applied, self.membership.clone()))
+        Ok((self.last_applied, self.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -51,11 +51,12 @@ impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.applied = Some(entry.log_id);
+            self.last_applied = Some(entry.log_id);
             if let EntryPayload::Membership(membership) = entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
             }
             if let Some(responder) = responder {
+                // This state machine executes no commands, so it has no outcome to report.
                 let outcome = None;
                 responder.send(Applied(outcome));
             }
@@ -68,7 +69,7 @@ impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> io::Result<()> {
-        self.applied = meta.last_log_id;
+        self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         *self.snapshot.lock() = Some(meta.clone());
         Ok(())

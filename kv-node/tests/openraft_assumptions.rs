@@ -41,37 +41,47 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 const LOCAL_ID: u64 = 1;
 const LEADER_ID: u64 = 2;
 const PEER_ID: u64 = 3;
+/// An ID that no member has.
+const NO_MEMBER_ID: u64 = 0;
+/// The term in which [`LEADER_ID`] leads.
+const LEADER_TERM: u64 = 1;
+/// For a transfer request that does not require the follower to have any particular entry.
+const NO_LAST_LOG_ID: Option<LogId> = None;
 
-/// `consensus/raft/elections.rs` gives up a dead leader with a transfer to the ID 0, which no
-/// member has. While the leader's lease lasts, a follower rejects all candidates.
+/// While the leader's lease lasts, a follower rejects all candidates. To end the lease of a dead
+/// leader early, `consensus/raft/elections.rs` requests a transfer to an ID that no member has.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
     let (raft, peers) = start_follower().await;
-    let request = || VoteRequest::<TypeConfig>::new(Vote::new(2, PEER_ID), Some(log_id(1)));
-    assert!(!raft.pre_vote(request()).await.unwrap().vote_granted);
-    assert!(!raft.vote(request()).await.unwrap().vote_granted);
+    let vote_request =
+        || VoteRequest::<TypeConfig>::new(Vote::new(LEADER_TERM + 1, PEER_ID), Some(log_id(1)));
+    assert!(!raft.pre_vote(vote_request()).await.unwrap().vote_granted);
+    assert!(!raft.vote(vote_request()).await.unwrap().vote_granted);
 
-    assert!(request_transfer(&raft, 0, None).await);
-    assert!(peers.votes.lock().is_empty(), "the node does not campaign");
-    assert!(raft.pre_vote(request()).await.unwrap().vote_granted);
+    assert!(request_transfer(&raft, NO_MEMBER_ID, NO_LAST_LOG_ID).await);
+    assert!(
+        peers.vote_requests.lock().is_empty(),
+        "the node does not campaign"
+    );
+    assert!(raft.pre_vote(vote_request()).await.unwrap().vote_granted);
 
-    // The leader is still followed, but its heartbeats no longer renew the lease.
-    // `elections::vote_rejection` therefore rejects candidates while the leader is heard.
+    // The leader is still followed, but its heartbeats no longer renew the lease. The node must
+    // therefore reject candidates itself while heartbeats arrive, in `elections::vote_rejection`.
     append(&raft, Some(log_id(1)), Vec::new()).await;
-    assert!(raft.vote(request()).await.unwrap().vote_granted);
+    assert!(raft.vote(vote_request()).await.unwrap().vote_granted);
 }
 
-/// `force` in `consensus/raft/transfer.rs` builds such a request.
+/// `force_transfer` in `consensus/raft/transfer.rs` relies on this.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_without_a_last_log_id_makes_a_lagging_follower_campaign() {
     let (raft, peers) = start_follower().await;
     // openraft's own request names the leader's last entry, which this follower lacks.
     assert!(!request_transfer(&raft, LOCAL_ID, Some(log_id(5))).await);
-    assert!(peers.votes.lock().is_empty());
+    assert!(peers.vote_requests.lock().is_empty());
 
-    assert!(request_transfer(&raft, LOCAL_ID, None).await);
+    assert!(request_transfer(&raft, LOCAL_ID, NO_LAST_LOG_ID).await);
     assert_eq!(raft.current_leader().await, Some(LOCAL_ID));
-    let request = peers.votes.lock()[0].clone();
+    let request = peers.vote_requests.lock()[0].clone();
     assert_eq!(
         request.leadership_transfer_from,
         Some(leader_vote()),
@@ -83,16 +93,17 @@ async fn a_transfer_without_a_last_log_id_makes_a_lagging_follower_campaign() {
         "voters can still reject a short log"
     );
 
-    let requests = peers.votes.lock().len();
-    request_transfer(&raft, LOCAL_ID, None).await;
+    let vote_request_count = peers.vote_requests.lock().len();
+    request_transfer(&raft, LOCAL_ID, NO_LAST_LOG_ID).await;
     assert_eq!(
-        peers.votes.lock().len(),
-        requests,
+        peers.vote_requests.lock().len(),
+        vote_request_count,
         "a late request starts no second election"
     );
 }
 
-/// `consensus/peer/flow.rs` delays commit notifications by not polling.
+/// `consensus/peer/flow.rs` delays commit notifications by not polling openraft's stream of append
+/// requests. The new commit index must then be sent with the next entries.
 #[tokio::test(start_paused = true)]
 async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() {
     let (raft, peers) = start().await;
@@ -100,7 +111,7 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
         .await
         .unwrap();
     wait_until_idle().await;
-    peers.appends.lock().clear();
+    peers.append_requests.lock().clear();
     let write = async |raft: Raft| {
         let proposal = Proposal {
             encoded: "put".into(),
@@ -110,31 +121,41 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
 
     // The poll that is already waiting yields the first write. The leader commits it without
     // another poll.
-    let paused = peers.poll_gate.lock().await;
-    let first = write(raft.clone()).await;
+    let polling_pause = peers.poll_gate.lock().await;
+    let first_index = write(raft.clone()).await;
     wait_until_idle().await;
     let resume = async {
         wait_until_idle().await;
-        assert_eq!(peers.appends.lock().len(), 1);
-        drop(paused);
+        assert_eq!(peers.append_requests.lock().len(), 1);
+        drop(polling_pause);
     };
-    let (second, ()) = tokio::join!(write(raft.clone()), resume);
+    let (second_index, ()) = tokio::join!(write(raft.clone()), resume);
     wait_until_idle().await;
 
-    // Each request is summarized as its number of entries and its commit index.
+    // Each request is summarized as its number of entries and its commit index. The commit of the
+    // first write was sent together with the second write, and not in a request of its own.
     let summary =
         |request: &AppendRequest| (request.entries.len(), request.leader_commit.unwrap().index);
-    let sent: Vec<_> = peers.appends.lock().iter().map(summary).collect();
-    assert_eq!(sent, [(1, first - 1), (1, first), (0, second)]);
+    let sent: Vec<_> = peers.append_requests.lock().iter().map(summary).collect();
+    assert_eq!(
+        sent,
+        [(1, first_index - 1), (1, first_index), (0, second_index)]
+    );
 
     // Without further entries, the delayed commit gets a request of its own.
-    let paused = peers.poll_gate.lock().await;
-    let third = write(raft.clone()).await;
+    let polling_pause = peers.poll_gate.lock().await;
+    let third_index = write(raft.clone()).await;
     wait_until_idle().await;
-    assert_eq!(peers.appends.lock().last().map(summary), Some((1, second)));
-    drop(paused);
+    assert_eq!(
+        peers.append_requests.lock().last().map(summary),
+        Some((1, second_index))
+    );
+    drop(polling_pause);
     wait_until_idle().await;
-    assert_eq!(peers.appends.lock().last().map(summary), Some((0, third)));
+    assert_eq!(
+        peers.append_requests.lock().last().map(summary),
+        Some((0, third_index))
+    );
 }
 
 /// `entries_stream` in `consensus/raft/log_store.rs` returns blank entries in place of commands.
@@ -146,7 +167,7 @@ async fn blank_entries_for_the_state_machine_complete_writes_and_are_not_replica
         .await
         .unwrap();
     wait_until_idle().await;
-    peers.appends.lock().clear();
+    peers.append_requests.lock().clear();
 
     let proposal = Proposal {
         encoded: "put".into(),
@@ -155,7 +176,7 @@ async fn blank_entries_for_the_state_machine_complete_writes_and_are_not_replica
     wait_until_idle().await;
     assert_eq!(*log.blanked_indexes.lock(), [written.index]);
 
-    let appends = peers.appends.lock();
+    let appends = peers.append_requests.lock();
     let mut sent = appends.iter().flat_map(|request| &request.entries);
     let entry = sent.find(|entry| entry.log_id == written).unwrap();
     assert!(matches!(&entry.payload, EntryPayload::Normal(command) if *command == proposal));
@@ -190,6 +211,7 @@ async fn start_with_log(log: MemoryLog) -> (Raft, MockPeers) {
 /// Starts one of three voters, which follows [`LEADER_ID`] and has the log up to index 1.
 async fn start_follower() -> (Raft, MockPeers) {
     let (raft, peers) = start().await;
+    // As in every openraft log, the initial membership has term 0 and index 0.
     let members = Entry {
         log_id: LogId::new_term_index(0, 0),
         payload: EntryPayload::Membership(membership(&[LOCAL_ID, LEADER_ID, PEER_ID])),
@@ -198,10 +220,12 @@ async fn start_follower() -> (Raft, MockPeers) {
         log_id: log_id(1),
         payload: EntryPayload::Blank,
     };
-    append(&raft, None, vec![members, blank]).await;
+    let prev_log_id = None;
+    append(&raft, prev_log_id, vec![members, blank]).await;
     (raft, peers)
 }
 
+/// Delivers an append request from [`LEADER_ID`]. Without entries, it is a heartbeat.
 async fn append(raft: &Raft, prev_log_id: Option<LogId>, entries: Vec<Entry>) {
     let request = AppendRequest {
         vote: leader_vote(),
@@ -227,23 +251,24 @@ async fn wait_until_idle() {
 }
 
 fn leader_vote() -> Vote {
-    Vote::new_committed(1, LEADER_ID)
+    Vote::new_committed(LEADER_TERM, LEADER_ID)
 }
 
 fn log_id(index: u64) -> LogId {
-    LogId::new_term_index(1, index)
+    LogId::new_term_index(LEADER_TERM, index)
 }
 
 fn membership(voters: &[u64]) -> Membership<u64, Member> {
     let voters: BTreeSet<u64> = voters.iter().copied().collect();
-    Membership::new_with_defaults(vec![voters], [])
+    let learners = [];
+    Membership::new_with_defaults(vec![voters], learners)
 }
 
 /// Mock peers, which record the requests, grant every vote and acknowledge every entry.
 #[derive(Clone, Default)]
 struct MockPeers {
-    votes: Arc<Mutex<Vec<VoteRequest<TypeConfig>>>>,
-    appends: Arc<Mutex<Vec<AppendRequest>>>,
+    vote_requests: Arc<Mutex<Vec<VoteRequest<TypeConfig>>>>,
+    append_requests: Arc<Mutex<Vec<AppendRequest>>>,
     /// While a test holds this lock, no stream is asked for a further request.
     poll_gate: Arc<tokio::sync::Mutex<()>>,
 }
@@ -266,7 +291,7 @@ impl RaftNetworkV2<TypeConfig> for MockPeers {
     ) -> RpcResult<AppendResult<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id);
         let matched = last.or(request.prev_log_id);
-        self.appends.lock().push(request);
+        self.append_requests.lock().push(request);
         Ok(Ok(matched))
     }
 
@@ -294,7 +319,7 @@ impl RaftNetworkV2<TypeConfig> for MockPeers {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.votes.lock().push(request.clone());
+        self.vote_requests.lock().push(request.clone());
         let last_log_id = None;
         let is_granted = true;
         Ok(VoteResponse::new(request.vote, last_log_id, is_granted))

@@ -1,7 +1,5 @@
 //! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept
 //! both http and https.
-//!
-//! `Wanted` describes a certificate to issue, and a `Pair` is a certificate with its key.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -15,7 +13,7 @@ use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
     Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
     ServerFiles, ServerTls,
-    testing::{Authority, Pair, Wanted},
+    testing::{Authority, Pair as CertAndKey, Wanted as CertificateSpec},
 };
 use tempfile::TempDir;
 use tokio::{
@@ -33,43 +31,44 @@ use crate::common::{
     Machine, TEST_TIMEOUT, free_address, start, stop_all, wait_for_readyz_message, wait_until,
 };
 
-/// The flag names for error messages.
-const FLAGS: Flags = Flags {
+/// The names by which error messages refer to the TLS files.
+const FLAG_NAMES: Flags = Flags {
     cert: "--cert",
     key: "--key",
     ca: "--ca",
     client_auth: "--auth",
 };
 
-fn server_files(pair: &Pair, trusted_ca: Option<PathBuf>) -> ServerFiles {
+fn server_files(identity: &CertAndKey, trusted_ca: Option<PathBuf>) -> ServerFiles {
     ServerFiles {
-        cert: pair.cert.clone(),
-        key: pair.key.clone(),
+        cert: identity.cert.clone(),
+        key: identity.key.clone(),
         trusted_ca,
         allowed: Allowed::default(),
         protocols: Protocols::default(),
-        flags: FLAGS,
+        flags: FLAG_NAMES,
     }
 }
 
-fn client_files(ca: PathBuf, pair: Option<&Pair>) -> ClientFiles {
+fn client_files(ca: PathBuf, identity: Option<&CertAndKey>) -> ClientFiles {
     ClientFiles {
         ca: Some(ca),
         allowed: Allowed::default(),
-        cert: pair.map(|pair| pair.cert.clone()),
-        key: pair.map(|pair| pair.key.clone()),
+        cert: identity.map(|identity| identity.cert.clone()),
+        key: identity.map(|identity| identity.key.clone()),
         insecure_skip_verify: false,
-        flags: FLAGS,
+        flags: FLAG_NAMES,
     }
 }
 
 /// Mutual TLS with the same certificate for all connections. Clients and members must present
 /// certificates of the CA.
-fn mutual_tls(ca: &Authority, pair: &Pair) -> Tls {
+fn mutual_tls(ca: &Authority, identity: &CertAndKey) -> Tls {
     Tls {
-        client: Some(server_files(pair, Some(ca.cert()))),
-        peer: Some(server_files(pair, Some(ca.cert()))),
-        dial: Some(client_files(ca.cert(), Some(pair))),
+        client: Some(server_files(identity, Some(ca.cert()))),
+        peer: Some(server_files(identity, Some(ca.cert()))),
+        // For the connections that the node opens to other members.
+        dial: Some(client_files(ca.cert(), Some(identity))),
         ..Tls::default()
     }
 }
@@ -79,8 +78,9 @@ fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls)
     let machine = Machine::new(dir.path(), name);
     let client = format!("https://{}", machine.client_address);
     let peer = format!("https://{peer}");
-    let flag_name = "";
-    let listen = |url: &String| listen_urls(std::slice::from_ref(url), flag_name).unwrap();
+    let flag_name_for_errors = "";
+    let listen =
+        |url: &String| listen_urls(std::slice::from_ref(url), flag_name_for_errors).unwrap();
     Config {
         listen_client: listen(&client),
         client_urls: vec![client],
@@ -89,6 +89,11 @@ fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls)
         tls,
         ..machine.config(name, bootstrap)
     }
+}
+
+fn port_of(address: &str) -> &str {
+    let (_host, port) = address.rsplit_once(':').unwrap();
+    port
 }
 
 /// A gRPC client of a node.
@@ -137,13 +142,13 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
 
     let starting = peers.iter().enumerate().map(|(index, peer)| {
         let name = format!("n{index}");
-        let pair = ca.issue(&name, Wanted::default());
+        let identity = ca.issue(&name, CertificateSpec::default());
         start(config(
             &dir,
             &name,
             peer,
             bootstrap.clone(),
-            mutual_tls(&ca, &pair),
+            mutual_tls(&ca, &identity),
         ))
     });
     let nodes = timeout(TEST_TIMEOUT, futures::future::join_all(starting))
@@ -167,11 +172,12 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         .flat_map(|member| member.client_urls)
         .collect();
 
+    // Every node serves a client with a certificate of the CA.
     let alice = ca.issue(
         "alice",
-        Wanted {
+        CertificateSpec {
             common_name: "alice",
-            ..Wanted::default()
+            ..CertificateSpec::default()
         },
     );
     for (index, url) in urls.iter().enumerate() {
@@ -180,17 +186,18 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         assert_eq!(count_keys(&mut client, &format!("key{index}")).await, 1);
     }
 
+    // A client is rejected if its certificate is missing, has expired, or is from another CA.
     let expired = ca.issue(
         "expired",
-        Wanted {
+        CertificateSpec {
             expired: true,
-            ..Wanted::default()
+            ..CertificateSpec::default()
         },
     );
-    let untrusted = untrusted_ca.issue("stranger", Wanted::default());
-    for pair in [None, Some(&expired), Some(&untrusted)] {
+    let untrusted = untrusted_ca.issue("stranger", CertificateSpec::default());
+    for identity in [None, Some(&expired), Some(&untrusted)] {
         let rejected = put(
-            &mut kv_client(&urls[0], client_files(ca.cert(), pair)),
+            &mut kv_client(&urls[0], client_files(ca.cert(), identity)),
             "refused",
         )
         .await
@@ -215,15 +222,16 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     );
 
     // A node with the wrong certificate cannot join.
-    let peer_port = peers[0].rsplit_once(':').unwrap().1;
+    let peer_port = port_of(&peers[0]);
     let join = Bootstrap::Dynamic {
         join: vec![format!("https://localhost:{peer_port}")],
         expect: None,
     };
     let metrics_address = free_address();
-    let flag_name = "";
-    let joiner = Config {
-        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], flag_name).unwrap(),
+    let flag_name_for_errors = "";
+    let joiner_config = Config {
+        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], flag_name_for_errors)
+            .unwrap(),
         ..config(
             &dir,
             "late",
@@ -233,7 +241,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         )
     };
 
-    let mut joiner = Running::open(joiner).await.unwrap();
+    let mut joiner = Running::open(joiner_config).await.unwrap();
     tokio::select! {
         _ = joiner.start(Env::real()) => panic!("it does not wait"),
         () = wait_for_readyz_message("no member of a cluster answers", &metrics_address) => {}
@@ -250,19 +258,19 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
 async fn members_are_discovered_by_the_host_name_in_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
-    let pair = ca.issue(
+    let identity = ca.issue(
         "n",
-        Wanted {
+        CertificateSpec {
             host: Some("localhost"),
-            ..Wanted::default()
+            ..CertificateSpec::default()
         },
     );
     let tls = Tls {
         client: None,
-        ..mutual_tls(&ca, &pair)
+        ..mutual_tls(&ca, &identity)
     };
 
-    let localhost = |address: &str| format!("localhost:{}", address.rsplit_once(':').unwrap().1);
+    let localhost = |address: &str| format!("localhost:{}", port_of(address));
     let peers = [localhost(&free_address()), localhost(&free_address())];
     let starting = peers.iter().enumerate().map(|(index, peer)| {
         let bootstrap = Bootstrap::Dynamic {
@@ -282,20 +290,20 @@ async fn members_are_discovered_by_the_host_name_in_their_certificates() {
     stop_all(nodes).await;
 }
 
-/// One port for http and https. The client's certificate is a request extension.
+/// With https, handlers find the client's certificate in the extensions of the request.
 #[tokio::test]
 async fn one_port_serves_http_and_https() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
-    let pair = ca.issue("server", Wanted::default());
+    let identity = ca.issue("server", CertificateSpec::default());
     let alice = ca.issue(
         "alice",
-        Wanted {
+        CertificateSpec {
             common_name: "alice",
-            ..Wanted::default()
+            ..CertificateSpec::default()
         },
     );
-    let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
+    let tls = ServerTls::load(server_files(&identity, Some(ca.cert()))).unwrap();
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -305,11 +313,13 @@ async fn one_port_serves_http_and_https() {
     };
     let stop = CancellationToken::new();
     let service = Router::new().route("/", get(echo_common_name));
+    let http_or_https = Security::Either(tls);
+    let peer_port_limits = Bounds::for_members();
     let drain_timeout = Duration::MAX;
     let serving = tokio::spawn(serve(
         listener,
-        Security::Either(tls),
-        Bounds::for_members(),
+        http_or_https,
+        peer_port_limits,
         service,
         stop.clone(),
         drain_timeout,
@@ -351,7 +361,7 @@ async fn certificate_common_name_identifies_the_user() {
     for client_certificates in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(dir.path(), "ca");
-        let pair = ca.issue("n", Wanted::default());
+        let identity = ca.issue("n", CertificateSpec::default());
         let config = Config {
             auth: AuthOptions {
                 client_certificates,
@@ -365,16 +375,16 @@ async fn certificate_common_name_identifies_the_user() {
                     join: Vec::new(),
                     expect: Some(1),
                 },
-                mutual_tls(&ca, &pair),
+                mutual_tls(&ca, &identity),
             )
         };
         let url = config.client_urls[0].clone();
         let test_node = start(config).await;
 
         let client_for = |name: &'static str| {
-            let options = Wanted {
+            let options = CertificateSpec {
                 common_name: name,
-                ..Wanted::default()
+                ..CertificateSpec::default()
             };
             kv_client(
                 &url,
@@ -423,12 +433,12 @@ async fn certificate_common_name_identifies_the_user() {
 
 /// Creates root, and alice, who may access the key `app`. Neither has a password.
 fn auth_setup_commands() -> Vec<AuthCommand> {
-    let user = |name: &str| AuthCommand::UserAdd {
+    let add_user = |name: &str| AuthCommand::UserAdd {
         name: name.into(),
         password: None,
         no_password: true,
     };
-    let role = |user: &str, role: &str| AuthCommand::UserGrantRole {
+    let grant_role = |user: &str, role: &str| AuthCommand::UserGrantRole {
         user: user.into(),
         role: role.into(),
     };
@@ -441,16 +451,17 @@ fn auth_setup_commands() -> Vec<AuthCommand> {
     };
 
     vec![
-        user("root"),
-        role("root", "root"),
-        user("alice"),
+        add_user("root"),
+        grant_role("root", "root"),
+        add_user("alice"),
         AuthCommand::RoleAdd { name: "app".into() },
         AuthCommand::RoleGrant {
             role: "app".into(),
             permission: Some(permission),
         },
-        role("alice", "app"),
+        grant_role("alice", "app"),
         AuthCommand::Enable {
+            // An arbitrary key for signing tokens.
             secret: Secret([3; 32]),
         },
     ]

@@ -23,6 +23,13 @@ use proptest::prelude::ProptestConfig;
 
 use crate::common::wait_until;
 
+/// The revision of the first write, because an empty store has revision 1.
+const FIRST_REVISION: i64 = 2;
+/// The start revision of a watch that receives only future events.
+const FROM_NOW_ON: i64 = 0;
+/// For the identifier that a caller can attach to a watch. These tests do not use it.
+const UNUSED_TAG: i64 = 0;
+
 #[test]
 fn watches_deliver_every_event_once_and_in_order() {
     let config = ProptestConfig {
@@ -43,6 +50,13 @@ fn put_command(key: &str, value: impl Into<Bytes>) -> Command {
     })
 }
 
+/// Applies a command as the log entry with this index, and publishes its events.
+fn apply_and_publish(store: &Store, hub: &Hub, index: u64, command: Command) {
+    let no_raft_state = Bytes::new();
+    let applied = store.apply(&[(index, Some(command))], no_raft_state);
+    hub.publish(&applied.unwrap().records);
+}
+
 fn all_keys() -> Interest {
     Interest {
         key: Bytes::from_static(b"\0"),
@@ -54,21 +68,17 @@ fn all_keys() -> Interest {
 /// revisions pass before it continues reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_any_speed_see_every_revision() {
-    // An empty store has revision 1, so the writes get the revisions 2 to `WRITES + 1`.
     const WRITES: i64 = 6_000;
+    const LAST_REVISION: i64 = FIRST_REVISION + WRITES - 1;
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
-    let start_revision = 2;
-    let mut late_reader = hub.subscribe(all_keys(), start_revision).unwrap();
+    let mut late_reader = hub.subscribe(all_keys(), FIRST_REVISION).unwrap();
 
-    let writer = hub.clone();
+    let writer_hub = hub.clone();
     let writer_task = tokio::task::spawn_blocking(move || {
         for index in 1..=WRITES {
-            let entry = (
-                index.cast_unsigned(),
-                Some(put_command("a", vec![b'v'; 2_000])),
-            );
-            writer.publish(&store.apply(&[entry], Bytes::new()).unwrap().records);
+            let put = put_command("a", vec![b'v'; 2_000]);
+            apply_and_publish(&store, &writer_hub, index.cast_unsigned(), put);
         }
     });
 
@@ -77,26 +87,29 @@ async fn readers_of_any_speed_see_every_revision() {
         tokio::spawn(async move {
             let wait_for_revision = async |revision: i64| {
                 wait_until("more writes", || {
-                    hub.published() >= revision.min(WRITES + 1)
+                    hub.published() >= revision.min(LAST_REVISION)
                 })
                 .await;
             };
-            wait_for_revision(reader * 200).await;
+            let revisions_before_start = reader * 200;
+            let revisions_between_reads = reader * 100;
+
+            wait_for_revision(revisions_before_start).await;
             // Half of them start at the beginning, the others at the next revision.
             let start = if reader % 2 == 0 {
-                2
+                FIRST_REVISION
             } else {
                 hub.published() + 1
             };
 
             let mut subscription = hub.subscribe(all_keys(), start).unwrap();
             let mut next_revision = start;
-            while next_revision <= WRITES + 1 {
+            while next_revision <= LAST_REVISION {
                 for event in subscription.next().await.unwrap() {
                     assert_eq!(event.at.main, next_revision);
                     next_revision += 1;
                 }
-                wait_for_revision(next_revision - 1 + reader * 100).await;
+                wait_for_revision(next_revision - 1 + revisions_between_reads).await;
             }
         })
     });
@@ -106,9 +119,9 @@ async fn readers_of_any_speed_see_every_revision() {
     }
     writer_task.await.unwrap();
 
-    // This reader only begins now, with far more to read than is kept for it.
-    let mut next_revision = 2;
-    while next_revision <= WRITES + 1 {
+    // This reader only begins now, and has far more to read than its inbox can hold.
+    let mut next_revision = FIRST_REVISION;
+    while next_revision <= LAST_REVISION {
         for event in late_reader.next().await.unwrap() {
             assert_eq!(event.at.main, next_revision);
             next_revision += 1;
@@ -128,12 +141,7 @@ async fn subscription_waits_for_events_and_reports_compaction() {
     let mut index = 0;
     let mut apply = |command| {
         index += 1;
-        hub.publish(
-            &store
-                .apply(&[(index, Some(command))], Bytes::new())
-                .unwrap()
-                .records,
-        );
+        apply_and_publish(&store, &hub, index, command);
     };
     let interest = Interest {
         key: "lock".into(),
@@ -142,22 +150,23 @@ async fn subscription_waits_for_events_and_reports_compaction() {
 
     // This put has revision 2, so a subscription from revision 3 does not get it.
     apply(put_command("lock", "held"));
-    let mut waiting = hub.subscribe(interest.clone(), 3).unwrap();
-    assert!(waiting.next().now_or_never().is_none());
+    let mut subscription = hub.subscribe(interest.clone(), 3).unwrap();
+    assert!(subscription.next().now_or_never().is_none());
     apply(put_command("other", "1"));
-    assert!(waiting.next().now_or_never().is_none());
+    assert!(subscription.next().now_or_never().is_none());
 
     apply(Command::DeleteRange(DeleteRange {
         key: "lock".into(),
         ..DeleteRange::default()
     }));
-    let events = waiting.next().await.unwrap();
+    let events = subscription.next().await.unwrap();
     assert!(matches!(&events[0].record, Record::Delete { key } if key == "lock"));
 
+    // A subscription that starts before the compacted revision fails.
     apply(Command::Compact(Compact { revision: 3 }));
-    let mut late = hub.subscribe(interest, 2).unwrap();
+    let mut late_subscription = hub.subscribe(interest, FIRST_REVISION).unwrap();
     assert!(matches!(
-        late.next().await,
+        late_subscription.next().await,
         Err(SubscriptionError::Compacted(3))
     ));
 }
@@ -171,10 +180,10 @@ async fn watches_per_feed_are_limited() {
             key: "a".into(),
             range_end: Bytes::new(),
         },
-        start_revision: 0,
+        start_revision: FROM_NOW_ON,
         filter: Filter::default(),
         previous: false,
-        tag: 0,
+        tag: UNUSED_TAG,
     };
 
     for _ in 0..kv_node::watch::FEED_WATCHES_MAX {
@@ -208,10 +217,7 @@ async fn collect_events_until(feed: &mut Feed, revision: i64) -> Vec<Arc<Event>>
 async fn watches_share_live_and_stored_events() {
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
-    let apply = |index, command| {
-        let applied = store.apply(&[(index, Some(command))], Bytes::new());
-        hub.publish(&applied.unwrap().records);
-    };
+    let apply = |index, command| apply_and_publish(&store, &hub, index, command);
     let watch = |start_revision| {
         let mut feed = hub.feed().unwrap();
         let spec = WatchSpec {
@@ -219,17 +225,17 @@ async fn watches_share_live_and_stored_events() {
             start_revision,
             filter: Filter::default(),
             previous: true,
-            tag: 0,
+            tag: UNUSED_TAG,
         };
         feed.add(spec).unwrap();
         feed
     };
     let put = |index| apply(index, put_command("a", vec![b'v'; 100_000]));
 
-    // The write with log index `i` gets revision `i + 1`, so the last one gets revision 31.
+    // There are 30 writes, and the one with log index `i` gets revision `i + 1`.
+    let last_revision = 31;
     (1..=5).for_each(put);
-    let from_now_on = 0;
-    let mut live: Vec<Feed> = (0..100).map(|_| watch(from_now_on)).collect();
+    let mut live_feeds: Vec<Feed> = (0..100).map(|_| watch(FROM_NOW_ON)).collect();
     // These events exceed the 1 MiB of an inbox. The 100 feeds share the events that they hold.
     (6..=30).for_each(put);
     let stats = hub.stats();
@@ -241,24 +247,28 @@ async fn watches_share_live_and_stored_events() {
     let same_allocations = |a: &[Arc<Event>], b: &[Arc<Event>]| {
         a.iter().map(Arc::as_ptr).eq(b.iter().map(Arc::as_ptr))
     };
-    let first = collect_events_until(&mut live[0], 31).await;
+    // Feeds share both the events that they receive live and those that they read from the store.
+    let live_events = collect_events_until(&mut live_feeds[0], last_revision).await;
     assert!(same_allocations(
-        &first,
-        &collect_events_until(&mut live[1], 31).await
+        &live_events,
+        &collect_events_until(&mut live_feeds[1], last_revision).await
     ));
-    let stored = collect_events_until(&mut watch(2), 31).await;
+    let stored_events = collect_events_until(&mut watch(FIRST_REVISION), last_revision).await;
     assert!(same_allocations(
-        &stored,
-        &collect_events_until(&mut watch(2), 31).await
+        &stored_events,
+        &collect_events_until(&mut watch(FIRST_REVISION), last_revision).await
     ));
 
     // As in etcd, the event at the compacted revision no longer has a previous value. That is so
-    // even though an earlier watch still holds the event with that value. `stored` begins at
-    // revision 2.
-    for (index, revision) in [(31, 4), (32, 30)] {
-        assert!(stored[revision as usize - 2].previous().is_some());
-        apply(index, Command::Compact(Compact { revision }));
-        let events = collect_events_until(&mut watch(revision), 31).await;
+    // even though an earlier watch still holds the event with that value.
+    for (log_index, revision) in [(31, 4), (32, 30)] {
+        assert!(
+            stored_events[(revision - FIRST_REVISION) as usize]
+                .previous()
+                .is_some()
+        );
+        apply(log_index, Command::Compact(Compact { revision }));
+        let events = collect_events_until(&mut watch(revision), last_revision).await;
         assert!(events[0].previous().is_none() && events[1].previous().is_some());
     }
 }

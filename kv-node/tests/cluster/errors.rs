@@ -52,7 +52,8 @@ impl TestCluster {
 
         let nodes = launcher.start_cluster().await;
         nodes[0].put("first", "").await;
-        // Wait until no node adds entries to the log without a request.
+        // Each member writes its client URLs to the log when it starts. Once all have done so, only
+        // the test's requests add entries.
         wait_until("all announced", || {
             let mut members = nodes.iter().flat_map(|test_node| test_node.node.members());
             members.all(|member| !member.client_urls.is_empty())
@@ -71,7 +72,7 @@ impl TestCluster {
         (self.leader + 1) % 3
     }
 
-    fn port(&self, index: usize) -> u16 {
+    fn peer_port(&self, index: usize) -> u16 {
         peer_port(&self.launcher.machines[index])
     }
 
@@ -84,7 +85,7 @@ impl TestCluster {
     }
 }
 
-/// Writes a key that alice may write.
+/// Writes the key `app`, which the user alice may write after `grant_app_permission`.
 async fn put(client: Client) -> Result<(), Status> {
     let request = client.request(PutRequest {
         key: "app".into(),
@@ -110,14 +111,15 @@ async fn write_forwarded_with_stale_credentials_is_rejected() {
     let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
     let leader = cluster.client(cluster.leader);
     let follower = cluster.client(cluster.follower());
+    // This also creates the users root and alice.
     enable_auth(&leader).await;
     let root = leader.with_token(&leader.login("root", "root's").await);
     root.grant_app_permission().await;
     let alice = follower.with_token(&follower.login("alice", "alice's").await);
     put(alice.clone()).await.unwrap();
 
-    let from = cluster.port(cluster.leader);
-    let to = cluster.port(cluster.follower());
+    let from = cluster.peer_port(cluster.leader);
+    let to = cluster.peer_port(cluster.follower());
     cluster.network.set_rule(move |source, target| {
         if (source, target) == (from, to) {
             LinkState::Stalled
@@ -141,14 +143,14 @@ async fn write_forwarded_with_stale_credentials_is_rejected() {
         (Code::InvalidArgument, stale_revision.to_owned())
     );
 
+    // Once the follower has applied the password change, it rejects the token itself.
     cluster.network.heal();
     let invalid_token = "etcdserver: invalid auth token";
     retry_until_error(&alice, (Code::Unauthenticated, invalid_token.to_owned())).await;
     cluster.stop().await;
 }
 
-/// Repeats a write until the response is the expected one, which is the case once the node has
-/// caught up.
+/// Repeats a failing write until it fails with the expected error.
 async fn retry_until_error(client: &Client, expected: (Code, String)) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     while grpc_error(put(client.clone()).await) != expected {
@@ -161,10 +163,10 @@ impl TestCluster {
     /// another node leads. `change` must cause that entry.
     async fn replace_leader_during<T>(&self, change: impl Future<Output = T>) -> T {
         let wal = self.nodes[self.leader].node.wal().clone();
-        let leader = self.port(self.leader);
-        let last = wal.last();
+        let leader = self.peer_port(self.leader);
+        let last_before_change = wal.last();
         self.network.set_rule(move |from, to| {
-            let is_cut = (from == leader || to == leader) && wal.last() > last;
+            let is_cut = (from == leader || to == leader) && wal.last() > last_before_change;
             if is_cut {
                 LinkState::Broken
             } else {
@@ -180,7 +182,8 @@ impl TestCluster {
             .await;
             self.network.heal();
         };
-        tokio::join!(change, heal).0
+        let (result, ()) = tokio::join!(change, heal);
+        result
     }
 
     /// Returns the response to a change whose entry is only in the log of the old leader when
@@ -206,21 +209,21 @@ async fn replaced_leader_reports_unknown_outcome_for_a_write() {
     );
 }
 
-/// The other tests rely on [`TestNode::put`] to resolve an unknown outcome, and some of them count
-/// revisions.
+/// After an unknown outcome, [`TestNode::put`] repeats its write, on the condition that the first
+/// attempt had no effect. Other tests count revisions, and rely on the write being executed once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conditional_write_that_is_repeated_after_a_lost_leader_takes_one_revision() {
     let cluster = TestCluster::start(ELECTION_TIMEOUT_MS).await;
     let old_leader = &cluster.nodes[cluster.leader];
     old_leader.put("key", "same").await;
-    let before = old_leader.node.store().revision();
+    let revision_before = old_leader.node.store().revision();
 
     cluster
         .replace_leader_during(old_leader.put("key", "same"))
         .await;
     for test_node in &cluster.nodes {
         assert_eq!(test_node.get("key").await.unwrap(), "same");
-        assert_eq!(test_node.node.store().revision(), before + 1);
+        assert_eq!(test_node.node.store().revision(), revision_before + 1);
     }
     cluster.stop().await;
 }
@@ -248,8 +251,8 @@ async fn disconnected_follower_reports_unknown_outcome_for_a_write() {
     let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
     let client = cluster.client(cluster.follower());
     put(client.clone()).await.unwrap();
-    let leader = cluster.port(cluster.leader);
-    let follower = cluster.port(cluster.follower());
+    let leader = cluster.peer_port(cluster.leader);
+    let follower = cluster.peer_port(cluster.follower());
 
     // The leader receives writes, but cannot commit them.
     let stall_leader = move |from, _| {
@@ -261,13 +264,14 @@ async fn disconnected_follower_reports_unknown_outcome_for_a_write() {
     };
     cluster.network.set_rule(stall_leader);
 
-    let written = tokio::spawn(put(client));
+    let pending_write = tokio::spawn(put(client));
     let node = &cluster.nodes[cluster.leader].node;
     wait_until("the write has reached the leader", || {
         node.pending_proposals() > 0
     })
     .await;
 
+    // The connection on which the follower waits for the leader's response breaks.
     cluster.network.set_rule(move |from, to| {
         if (from, to) == (follower, leader) {
             LinkState::Broken
@@ -277,7 +281,7 @@ async fn disconnected_follower_reports_unknown_outcome_for_a_write() {
     });
 
     assert_eq!(
-        grpc_error(written.await.unwrap()),
+        grpc_error(pending_write.await.unwrap()),
         unavailable("etcdserver: request timed out, possibly due to connection lost")
     );
     cluster.network.heal();
@@ -297,7 +301,7 @@ fn put_command() -> Command {
 async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
     // The timeout is long enough to prevent an election before all three writes wait.
     let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
-    let leader = cluster.port(cluster.leader);
+    let leader = cluster.peer_port(cluster.leader);
     let old_leader = &cluster.nodes[cluster.leader].node;
     let follower = &cluster.nodes[cluster.follower()].node;
     let propose = || {
@@ -317,16 +321,16 @@ async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
         }
     });
 
-    let mut forwarded = Vec::new();
+    let mut forwarded_writes = Vec::new();
     for count in 1..=2 {
-        forwarded.push(propose());
+        forwarded_writes.push(propose());
         wait_until("the write has reached the leader", || {
             old_leader.pending_proposals() >= count
         })
         .await;
     }
 
-    let waiting = propose();
+    let queued_write = propose();
     wait_until("the third write waits", || {
         follower.pending_proposals() >= 3
     })
@@ -341,8 +345,9 @@ async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
             (false, false) => LinkState::Open,
         });
 
-    waiting.await.unwrap().unwrap();
-    for write in forwarded {
+    queued_write.await.unwrap().unwrap();
+    // The outcome of the two writes that reached the old leader is unknown.
+    for write in forwarded_writes {
         let error = write.await.unwrap().unwrap_err();
         assert!(error.is_unknown(), "{error:?}");
     }
@@ -370,6 +375,7 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         commands: vec![Proposal::new(&put_command()).unwrap().encoded],
     };
 
+    // Each task acts as a follower, and forwards writes until the peer port closes.
     let mut followers = Vec::new();
     for _ in 0..8 {
         let mut leader = network
@@ -378,11 +384,10 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         let forwarded = forwarded.clone();
         followers.push(tokio::spawn(async move {
             while let Ok(response) = leader.propose(forwarded.clone()).await {
-                // The leader's result for the forwarded command.
-                let attempt: Attempt = decode(&response.into_inner().outcomes[0]).unwrap();
+                let leader_result: Attempt = decode(&response.into_inner().outcomes[0]).unwrap();
                 assert!(
-                    matches!(attempt, Attempt::Done(_) | Attempt::NotLeader),
-                    "{attempt:?}"
+                    matches!(leader_result, Attempt::Done(_) | Attempt::NotLeader),
+                    "{leader_result:?}"
                 );
             }
         }));
@@ -395,8 +400,8 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
     }
 }
 
-/// A follower that has not learned that authentication was enabled must not let strangers change
-/// the members: the leader trusts it.
+/// A follower that has not learned that authentication was enabled must not let anonymous clients
+/// change the members, because the leader trusts the requests that a follower forwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_follower_rejects_membership_changes() {
     // The follower refuses only when the request times out.
@@ -409,7 +414,7 @@ async fn a_lagging_follower_rejects_membership_changes() {
         .unwrap();
 
     // The link from the third member is stalled too, because that member would otherwise take over.
-    let follower_port = cluster.port(follower);
+    let follower_port = cluster.peer_port(follower);
     cluster.network.set_rule(move |_, to| {
         if to == follower_port {
             LinkState::Stalled

@@ -21,14 +21,14 @@ use tonic::{Status, service::Routes, transport::Server};
 
 use super::*;
 
-/// What a node has stored about a member.
+/// Reads the record of a member from the `identity.json` of a machine.
 fn stored_member(machine: &Machine, id: &Value) -> Value {
     let identity = std::fs::read(machine.dir.join("identity.json")).unwrap();
     let identity: Value = serde_json::from_slice(&identity).unwrap();
     identity["members"][id.to_string()].clone()
 }
 
-/// A node of a later release announces itself with a field that this release does not know. The
+/// A node of a later release has a field in its member record that this release does not know. The
 /// field must survive in the logs, stores and snapshots of this release.
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_member_field_is_preserved() {
@@ -41,13 +41,14 @@ async fn unknown_member_field_is_preserved() {
     })
     .await;
     let leader = wait_for_leader(&nodes).await;
-    let newer = (leader + 1) % 3;
+    let upgraded = (leader + 1) % 3;
     let lagging = (leader + 2) % 3;
 
+    // Send the leader the member record of one follower, with the additional field `rack`.
     let http = reqwest::Client::new();
     let hello = http.get(format!(
         "http://{}/quorate/hello",
-        machines[newer].peer_address
+        machines[upgraded].peer_address
     ));
     let hello: Value = hello.send().await.unwrap().json().await.unwrap();
     let node_info = &hello["seen"];
@@ -83,6 +84,7 @@ async fn unknown_member_field_is_preserved() {
     };
     wait_until("the field is known", is_stored_everywhere).await;
 
+    // Let a node fall so far behind that it needs a snapshot.
     let applied_before_stop = nodes[lagging].node.status().applied_index;
     let test_node = nodes.remove(lagging);
     test_node.stop().await;
@@ -98,18 +100,20 @@ async fn unknown_member_field_is_preserved() {
     })
     .await;
 
+    // The field survives the installation of the snapshot, and another restart.
     let restart =
         || start(machines[lagging].config(&format!("n{lagging}"), static_bootstrap(&machines)));
     nodes.push(restart().await);
     wait_for_equal_hashes(&nodes).await;
     nodes.pop().unwrap().stop().await;
     nodes.push(restart().await);
+    // `k399` is the last key that `put_keys` has written.
     assert_eq!(nodes[2].get("k399").await.unwrap(), "v");
     assert!(is_stored_everywhere());
     stop_all(nodes).await;
 }
 
-/// Serves the peer port of a node of release 0.1.0.
+/// Serves `router` as a mock of the peer port of a node of release 0.1.0.
 pub(crate) async fn serve_legacy_peer(address: &str, router: Router) -> JoinHandle<()> {
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async {
@@ -184,10 +188,9 @@ async fn leader_rejects_unknown_command() {
     };
 
     let response = leader.propose(forwarded).await.unwrap().into_inner();
-    // An `Attempt` is the leader's result for one forwarded command.
-    let attempt = decode(&response.outcomes[0]).unwrap();
-    let Attempt::Failed(error @ ProposeError::NotUnderstood) = attempt else {
-        panic!("{attempt:?}");
+    let leader_result = decode(&response.outcomes[0]).unwrap();
+    let Attempt::Failed(error @ ProposeError::NotUnderstood) = leader_result else {
+        panic!("{leader_result:?}");
     };
     // `row` looks the error up in the table of status codes and messages.
     assert_eq!(
@@ -230,18 +233,19 @@ impl TestNode {
 
 /// Gives a node the empty store of format 3 that the previous release would have created.
 fn env_with_format_3_store() -> Env {
-    let real = Env::real();
-    let open = real.store.clone();
+    let real_env = Env::real();
+    let open_store = real_env.store.clone();
     let store = move |dir: &Path, cluster_id| {
+        // The file `CURRENT` states the format of a store.
         let text = "quorate store 3\ngeneration 1\ndurable 0\n";
         let current = format!("{text}checksum {:08x}\n", crc32c::crc32c(text.as_bytes()));
         std::fs::create_dir_all(dir).unwrap();
         std::fs::write(dir.join("CURRENT"), current).unwrap();
-        open(dir, cluster_id)
+        open_store(dir, cluster_id)
     };
     Env {
         store: Arc::new(store),
-        ..real
+        ..real_env
     }
 }
 
@@ -255,6 +259,7 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     let (first, second) = tokio::join!(first, second);
     let learner = first.add_learner(&machines[2].peer_address).await;
 
+    // Restart the second member with a store of the old format.
     second.stop().await;
     std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
     let second = start_with_env(
@@ -296,17 +301,18 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     .await;
     assert!(!second.node.members_are_upgraded() && !second.node.store().format_is_current());
 
-    let undo = format!(
+    let undo_url = format!(
         "http://{}/v1/undo?revision=2&dry_run",
         machines[1].client_address
     );
-    let undo = async || reqwest::Client::new().post(&undo).send().await.unwrap();
+    let undo = async || reqwest::Client::new().post(&undo_url).send().await.unwrap();
     let rejection: Value = undo().await.json().await.unwrap();
     assert_eq!(
         rejection["message"], "a member runs an older release",
         "{rejection}"
     );
 
+    // Once the learner reports protocol 2, the store is upgraded and undo is allowed.
     hello.lock().unwrap()["protocol"] = json!(2);
     wait_until("the store is upgraded", || {
         second.node.store().format_is_current()

@@ -52,7 +52,7 @@ impl RestClient {
 struct FullDiskFixture {
     disk: SimDir,
     rest: RestClient,
-    node: JoinHandle<Result<(), RunError>>,
+    node_task: JoinHandle<Result<(), RunError>>,
     stop: oneshot::Sender<()>,
     _root: tempfile::TempDir,
 }
@@ -78,14 +78,14 @@ impl FullDiskFixture {
 
         let (stop, stopped) = oneshot::channel::<()>();
         let config = machines[0].config("n0", static_bootstrap(&machines));
-        let node = tokio::spawn(run_node(config, env, async move { stopped.await.unwrap() }));
+        let node_task = tokio::spawn(run_node(config, env, async move { stopped.await.unwrap() }));
         FullDiskFixture {
             disk,
             rest: RestClient {
                 url: format!("http://{}", machines[0].client_address),
                 http: reqwest::Client::new(),
             },
-            node,
+            node_task,
             stop,
             _root: root,
         }
@@ -98,9 +98,14 @@ impl FullDiskFixture {
         // This succeeds because the log is on another disk.
         self.rest.put("meanwhile").await;
         wait_until("the store has noticed the full disk", || {
-            self.disk.has_run_full()
+            self.store_has_hit_full_disk()
         })
         .await;
+    }
+
+    /// Whether a write has found the disk full since the store was last opened.
+    fn store_has_hit_full_disk(&self) -> bool {
+        self.disk.has_run_full()
     }
 
     /// Checks that nothing is lost and that writes succeed again, and stops the node.
@@ -110,7 +115,7 @@ impl FullDiskFixture {
             assert_eq!(self.rest.get(key).await, key);
         }
         self.stop.send(()).unwrap();
-        self.node.await.unwrap().unwrap();
+        self.node_task.await.unwrap().unwrap();
     }
 }
 
@@ -125,8 +130,10 @@ async fn store_is_reopened_once_space_is_available() {
     );
 
     fixture.disk.set_full(false);
-    // The simulated disk resets `has_run_full` when a store is opened.
-    wait_until("the store is reopened", || !fixture.disk.has_run_full()).await;
+    wait_until("the store is reopened", || {
+        !fixture.store_has_hit_full_disk()
+    })
+    .await;
     fixture.assert_recovered_and_stop().await;
 }
 
@@ -137,7 +144,8 @@ async fn node_retries_if_disk_fills_again_while_reopening() {
     let fixture = FullDiskFixture::start(move |disk| {
         // The first open is the start of the node. The second one follows the failure, and must
         // find the disk full again.
-        if counter.fetch_add(1, Ordering::SeqCst) == 1 {
+        let earlier_opens = counter.fetch_add(1, Ordering::SeqCst);
+        if earlier_opens == 1 {
             disk.set_full(true);
         }
     });

@@ -7,8 +7,8 @@ use kv_node::internals::{ControlClient, MemberRequest, MemberResponse, ProtocolR
 
 use super::{formats::serve_legacy_peer, *};
 
-/// Joins the cluster of these hosts, as with `--join` and without `--bootstrap-expect`.
-fn join(hosts: &[&Machine]) -> Bootstrap {
+/// The equivalent of `--join` with these hosts, without `--bootstrap-expect`.
+fn join_bootstrap(hosts: &[&Machine]) -> Bootstrap {
     Bootstrap::Dynamic {
         join: hosts
             .iter()
@@ -25,20 +25,21 @@ async fn a_name_or_an_address_that_is_taken_is_refused() {
     let test_node = start_static_cluster(&machines[..1]).await.remove(0);
     test_node.put("a", "1").await;
 
-    let name_taken = run_until_error(machines[1].config("n0", join(&[&machines[0]]))).await;
+    let name_error =
+        run_until_error(machines[1].config("n0", join_bootstrap(&[&machines[0]]))).await;
     assert!(
-        name_taken.contains("member \"n0\"") && name_taken.contains("is alive at"),
-        "{name_taken}"
+        name_error.contains("member \"n0\"") && name_error.contains("is alive at"),
+        "{name_error}"
     );
 
-    let address_taken = Config {
+    let config_with_taken_address = Config {
         peer_urls: vec![format!("http://{}", machines[0].peer_address)],
-        ..machines[2].config("n2", join(&[&machines[0]]))
+        ..machines[2].config("n2", join_bootstrap(&[&machines[0]]))
     };
-    let address_taken = run_until_error(address_taken).await;
+    let address_error = run_until_error(config_with_taken_address).await;
     assert!(
-        address_taken.contains("do not start a node twice"),
-        "{address_taken}"
+        address_error.contains("do not start a node twice"),
+        "{address_error}"
     );
 
     assert_eq!(test_node.node.members().len(), 1);
@@ -63,7 +64,7 @@ async fn copy_of_a_running_members_data_is_rejected() {
     copy_files(&machines[0].dir.join("wal"), &machines[1].dir.join("wal"));
 
     let test_node = start_static_cluster(&machines[..1]).await.remove(0);
-    let error = run_until_error(machines[1].config("n0", join(&[&machines[0]]))).await;
+    let error = run_until_error(machines[1].config("n0", join_bootstrap(&[&machines[0]]))).await;
     assert!(error.contains("a member must not run twice"), "{error}");
     test_node.stop().await;
 }
@@ -74,8 +75,8 @@ async fn initial_member_without_log_remembers_its_cluster() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
 
-    // The second member is opened but not started. It answers the first one, which therefore finds
-    // a majority but no leader.
+    // `Running::open` serves the peer port, but does not start Raft. The second member therefore
+    // answers the first one, which finds a majority but no leader.
     let second = Running::open(machines[1].config("n1", static_bootstrap(&machines)));
     let mut second = second.await.unwrap();
     let first = start(machines[0].config("n0", static_bootstrap(&machines))).await;
@@ -95,6 +96,7 @@ async fn initial_member_without_log_remembers_its_cluster() {
         std::fs::remove_dir_all(machines[0].dir.join(subdir)).unwrap();
     }
 
+    // These flags name only the node itself, yet it must return to its original cluster.
     let first = start(machines[0].config("n0", static_bootstrap(&machines[..1]))).await;
     assert_eq!(
         first.node.identity().cluster_id,
@@ -128,7 +130,8 @@ async fn a_node_does_not_choose_between_two_clusters() {
     let second = start_static_cluster(&machines[1..2]).await.remove(0);
 
     let error =
-        run_until_error(machines[2].config("n2", join(&[&machines[0], &machines[1]]))).await;
+        run_until_error(machines[2].config("n2", join_bootstrap(&[&machines[0], &machines[1]])))
+            .await;
     assert!(error.contains("there are two clusters"), "{error}");
     first.stop().await;
     second.stop().await;
@@ -155,10 +158,11 @@ async fn incompatible_protocol_versions_reject_each_other() {
         .await
         .unwrap();
     assert!(hello.speaks.is_compatible());
+    let arbitrary_node_id = 77;
     let request = MemberRequest {
         speaks: future_protocols,
         cluster_id: test_node.node.identity().cluster_id,
-        node_id: 77,
+        node_id: arbitrary_node_id,
         member: hello.seen.member.clone(),
         join: true,
         receives_heartbeats: false,
@@ -183,7 +187,7 @@ async fn incompatible_protocol_versions_reject_each_other() {
     );
     let server = serve_legacy_peer(&machines[1].peer_address, router).await;
 
-    let error = run_until_error(machines[2].config("n2", join(&[&machines[1]]))).await;
+    let error = run_until_error(machines[2].config("n2", join_bootstrap(&[&machines[1]]))).await;
     assert!(
         error.contains("upgrade all nodes one release at a time"),
         "{error}"

@@ -27,16 +27,12 @@ async fn the_highest_priority_leads_and_can_be_changed() {
     let nodes = launcher.start_cluster().await;
     wait_until("the flag counts", || nodes[2].is_leader()).await;
 
-    // The highest priority is 255, and no member has the ID 1.
-    assert_eq!(
-        set_priority(&launcher, &hex_member_id(&nodes[1]), "256").await,
-        400
-    );
-    assert_eq!(set_priority(&launcher, "1", "2").await, 404);
-    assert_eq!(
-        set_priority(&launcher, &hex_member_id(&nodes[1]), "2").await,
-        204
-    );
+    let member = hex_member_id(&nodes[1]);
+    let unknown_member = "1";
+    // The highest valid priority is 255.
+    assert_eq!(set_priority(&launcher, &member, "256").await, 400);
+    assert_eq!(set_priority(&launcher, unknown_member, "2").await, 404);
+    assert_eq!(set_priority(&launcher, &member, "2").await, 204);
     wait_until("the change counts", || nodes[1].is_leader()).await;
     stop_all(nodes).await;
 }

@@ -29,7 +29,7 @@ async fn oversized_log_is_purged_except_for_its_tail() {
         max_record_bytes: 512 << 10,
         ..options
     };
-    let start = || start_with_log(config.clone(), small_segments);
+    let start = || start_with_log_options(config.clone(), small_segments);
 
     let test_node = start().await;
     let value = "v".repeat(VALUE_BYTES);
@@ -58,15 +58,15 @@ async fn oversized_log_is_purged_except_for_its_tail() {
 }
 
 /// Starts a node whose log is opened with options that `adjust` has changed.
-async fn start_with_log(
+async fn start_with_log_options(
     config: Config,
     adjust: impl Fn(kv_wal::Options) -> kv_wal::Options + Send + Sync + 'static,
 ) -> TestNode {
-    let real = Env::real();
-    let open = real.log.clone();
+    let real_env = Env::real();
+    let open_log = real_env.log.clone();
     let env = Env {
-        log: Arc::new(move |dir, options| open(dir, adjust(options))),
-        ..real
+        log: Arc::new(move |dir, options| open_log(dir, adjust(options))),
+        ..real_env
     };
     start_with_env(env, config).await
 }
@@ -85,21 +85,22 @@ async fn leader_with_stalled_disk_transfers_leadership() {
         .enumerate()
         .map(|(i, (machine, stalled))| {
             let stalled = stalled.clone();
-            // The leader transfers leadership after three election timeouts. Values below a second
-            // do not shorten that.
+            // The leader transfers leadership once its disk has stalled for three election
+            // timeouts. A timeout below one second would not shorten that wait.
             let config = Config {
                 election_timeout_ms: 1000,
                 ..machine.config(&format!("n{i}"), bootstrap.clone())
             };
-            start_with_log(config, move |options| {
+            start_with_log_options(config, move |options| {
                 let stalled = stalled.clone();
-                let observe = options.on_sync.clone();
+                let original_on_sync = options.on_sync.clone();
+                // The log calls this hook after each sync, so blocking here imitates a hung disk.
                 let on_sync = move |duration| {
                     while stalled.load(Ordering::SeqCst) {
                         thread::sleep(Duration::from_millis(5));
                     }
-                    if let Some(observe) = &observe {
-                        observe(duration);
+                    if let Some(original_on_sync) = &original_on_sync {
+                        original_on_sync(duration);
                     }
                 };
                 kv_wal::Options {
@@ -128,7 +129,8 @@ async fn leader_with_stalled_disk_transfers_leadership() {
     stop_all(nodes).await;
 }
 
-/// Stops a disk until it is dropped. A failed test could otherwise never close its log.
+/// Stalls a disk until this guard is dropped. Without a guard, a test that panics could never close
+/// its log.
 struct DiskStall<'a>(&'a AtomicBool);
 
 impl DiskStall<'_> {
@@ -151,8 +153,9 @@ async fn start_single_node(root: &Path, adjust: impl FnOnce(&mut Config)) -> Tes
     start(config).await
 }
 
-/// The command that copies each backup fails the first time, because it then only creates its
-/// directory and `ls` finds no file. It must run again, with the same backup.
+/// The node runs a shell command after each backup, here to copy it. The first run fails on
+/// purpose, because it only creates the target directory and `ls` finds no file. The node must then
+/// run the command again, with the same backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_saved_on_schedule() {
     let root = tempfile::tempdir().unwrap();
@@ -166,10 +169,11 @@ async fn backups_are_saved_on_schedule() {
     );
 
     std::fs::create_dir(&dir).unwrap();
+    let retained_backups = 2;
     let schedule = Schedule {
         dir: dir.clone(),
         interval: Duration::from_secs(1),
-        kept: 2,
+        kept: retained_backups,
         command: Some(command),
     };
     let test_node = start_single_node(root.path(), |config| config.backups = Some(schedule)).await;

@@ -55,7 +55,7 @@ impl TestNode {
 }
 
 /// Waits until all members have published their client URLs, which membership changes require.
-async fn wait_until_announced(nodes: &[TestNode]) {
+async fn wait_for_client_urls(nodes: &[TestNode]) {
     wait_until("all announced", || {
         nodes[0]
             .node
@@ -72,21 +72,22 @@ async fn learners_stay_learners_until_they_are_promoted() {
     let machines = create_machines(root.path(), 3);
     let mut nodes = start_static_cluster(&machines[..1]).await;
     nodes[0].put("a", "1").await;
-    wait_until_announced(&nodes).await;
+    wait_for_client_urls(&nodes).await;
 
+    // A learner that has not started cannot be promoted, and a second learner cannot be added.
     let is_learner = true;
     let added = nodes[0].add_member(&machines[1], is_learner).await.unwrap();
     let promote = Change::Promote { id: added.id };
-    let rejection = |result: Result<Changed, ChangeError>| match result.unwrap_err() {
-        ChangeError::Refused(rejection) => rejection,
+    let expect_refusal = |result: Result<Changed, ChangeError>| match result.unwrap_err() {
+        ChangeError::Refused(refusal) => refusal,
         other => panic!("{other}"),
     };
     assert_eq!(
-        rejection(nodes[0].change_members(promote.clone()).await),
+        expect_refusal(nodes[0].change_members(promote.clone()).await),
         Refusal::LearnerNotReady
     );
     assert_eq!(
-        rejection(nodes[0].add_member(&machines[2], is_learner).await),
+        expect_refusal(nodes[0].add_member(&machines[2], is_learner).await),
         Refusal::TooManyLearners
     );
 
@@ -94,7 +95,8 @@ async fn learners_stay_learners_until_they_are_promoted() {
     assert_eq!(nodes[1].id(), added.id);
     assert!(nodes[1].node.status().is_learner);
 
-    // The request goes to a node that may not be the leader.
+    // The promotion succeeds once the learner has caught up. The learner itself receives the
+    // request, and must forward it to the leader.
     let deadline = Instant::now() + TEST_TIMEOUT;
     while let Err(error) = nodes[1].change_members(promote.clone()).await {
         assert_eq!(error, ChangeError::Refused(Refusal::LearnerNotReady));
@@ -103,18 +105,19 @@ async fn learners_stay_learners_until_they_are_promoted() {
     }
     nodes[0].wait_for_voters(2).await;
     assert_eq!(
-        rejection(nodes[1].change_members(promote).await),
+        expect_refusal(nodes[1].change_members(promote).await),
         Refusal::NotLearner
     );
 
     // Only the leader accepts a request to transfer its leadership.
     let leader = nodes.iter().position(TestNode::is_leader).unwrap();
-    let target_id = nodes[1 - leader].id();
-    let maintenance = |index: usize| {
+    let follower = 1 - leader;
+    let target_id = nodes[follower].id();
+    let connect_maintenance = |index: usize| {
         MaintenanceClient::connect(format!("http://{}", machines[index].client_address))
     };
     let request = MoveLeaderRequest { target_id };
-    let status = maintenance(1 - leader)
+    let status = connect_maintenance(follower)
         .await
         .unwrap()
         .move_leader(request)
@@ -122,12 +125,12 @@ async fn learners_stay_learners_until_they_are_promoted() {
         .unwrap_err();
     assert_eq!(status.message(), "etcdserver: not leader");
 
-    maintenance(leader)
+    connect_maintenance(leader)
         .await
         .unwrap()
         .move_leader(request)
         .await
         .unwrap();
-    wait_until("the leader moved", || nodes[1 - leader].is_leader()).await;
+    wait_until("the leader moved", || nodes[follower].is_leader()).await;
     stop_all(nodes).await;
 }

@@ -21,6 +21,7 @@ async fn node_applies_a_write_before_acknowledging_it() {
         for (i, test_node) in nodes.iter().enumerate() {
             let key = format!("{i}/{round}");
             let store = test_node.node.store();
+            // The checks read the store directly, because a read barrier would hide a late apply.
             test_node.put(&key, &value).await;
             let range = Range {
                 key: key.clone().into(),
@@ -33,6 +34,7 @@ async fn node_applies_a_write_before_acknowledging_it() {
                 "{key} is missing on n{i}, which has acknowledged it"
             );
 
+            // A lease must also be visible at once. Each one gets a unique, positive ID.
             let id = (round * nodes.len() + i + 1) as i64;
             let grant = LeaseGrant {
                 id,
@@ -46,6 +48,7 @@ async fn node_applies_a_write_before_acknowledging_it() {
                 "lease {id} on n{i}"
             );
 
+            // A compaction must also be visible at once.
             let revision = store.revision() - 1;
             test_node
                 .execute(Command::Compact(Compact { revision }))

@@ -7,13 +7,13 @@ use super::{
     *,
 };
 
-/// Number of values of 1 MiB in the snapshot.
-const LARGE_VALUES: usize = 70;
+const LARGE_VALUE_BYTES: usize = 1 << 20;
+const LARGE_VALUE_COUNT: usize = 70;
 /// Number of further writes, after which the log no longer reaches back to the beginning.
-const SMALL_VALUES: usize = 200;
-/// Bytes of the snapshot that are sent before it is cut off …
+const SMALL_VALUE_COUNT: usize = 200;
+/// Bytes of the snapshot that are sent before it is cut off.
 const CUT_OFF_AFTER_BYTES: usize = 40 << 20;
-/// … and maximum number of bytes that may be sent twice: flow control allows this much in transit.
+/// Maximum number of bytes that may be sent twice: flow control allows this much in transit.
 const RESENT_BYTES_MAX: usize = 25 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,11 +25,11 @@ async fn interrupted_snapshot_transfer_resumes() {
         .with_network(&network);
     let mut nodes = launcher.start_cluster().await;
 
-    let value = incompressible_bytes(1 << 20);
-    for i in 0..LARGE_VALUES {
+    let value = incompressible_bytes(LARGE_VALUE_BYTES);
+    for i in 0..LARGE_VALUE_COUNT {
         nodes[0].put(&format!("large{i}"), &value).await;
     }
-    nodes[0].put_keys(SMALL_VALUES, "v").await;
+    nodes[0].put_keys(SMALL_VALUE_COUNT, "v").await;
     wait_until("purged logs", || {
         nodes
             .iter()
@@ -53,8 +53,11 @@ async fn interrupted_snapshot_transfer_resumes() {
     );
 
     network.isolate(newcomer_port);
-    // Only the snapshot's connection has carried a whole value.
-    network.wait_until_closed(newcomer_port, value.len()).await;
+    // Wait for the snapshot's connection to close. No other one has carried a whole large value.
+    let sent_bytes_min = value.len();
+    network
+        .wait_until_closed(newcomer_port, sent_bytes_min)
+        .await;
     assert_eq!(
         newcomer.node.store().keys(),
         0,
@@ -66,13 +69,13 @@ async fn interrupted_snapshot_transfer_resumes() {
     network.heal();
     nodes.push(newcomer);
     wait_until("the whole snapshot", || {
-        nodes[3].node.store().keys() == LARGE_VALUES + SMALL_VALUES + 1
+        nodes[3].node.store().keys() == LARGE_VALUE_COUNT + SMALL_VALUE_COUNT + 1
     })
     .await;
 
     let sent_bytes = network.sent_bytes(newcomer_port);
     assert!(
-        sent_bytes < (LARGE_VALUES << 20) + RESENT_BYTES_MAX,
+        sent_bytes < LARGE_VALUE_COUNT * LARGE_VALUE_BYTES + RESENT_BYTES_MAX,
         "{sent_bytes} bytes: the transfer started from the beginning"
     );
     wait_for_equal_hashes(&nodes).await;

@@ -8,7 +8,8 @@ fn peer_urls_for(address: &str) -> Vec<String> {
     vec![format!("http://{address}")]
 }
 
-/// The flags of the first start, except for the address to listen on.
+/// The configuration of the first start of node `i`, except for the address to listen on. It is
+/// stale because it still advertises the peer URL from before the `member update`.
 fn stale_config(machines: &[Machine], i: usize, listen: &str) -> Config {
     Config {
         listen_peer: vec![listen.to_owned().into()],
@@ -16,8 +17,8 @@ fn stale_config(machines: &[Machine], i: usize, listen: &str) -> Config {
     }
 }
 
-/// Gives every member an address at which nothing listens, the leader first. Each request goes to
-/// another member.
+/// Gives every member an address at which nothing listens, the leader first, and returns these
+/// addresses. Each update is sent to a member other than the one that it changes.
 async fn update_all_peer_urls(nodes: &[TestNode]) -> Vec<String> {
     nodes[0].put("a", "1").await;
     let addresses: Vec<String> = nodes.iter().map(|_| free_address()).collect();
@@ -63,10 +64,10 @@ async fn assert_all_serve(nodes: &[TestNode], addresses: &[String], value: &str)
 
 /// Restarts a node, and waits until the cluster has its new member record. To make that visible,
 /// the node gets a new zone, which must appear in the member list in its `identity.json`.
-async fn restart(nodes: &mut Vec<TestNode>, i: usize, config: Config, zone: &str) {
+async fn restart(nodes: &mut Vec<TestNode>, i: usize, config: Config, zone_prefix: &str) {
     nodes.remove(i).stop().await;
     let dir = config.data_dir.clone();
-    let zone = format!("{zone}-{i}");
+    let zone = format!("{zone_prefix}-{i}");
     let config = Config {
         zone: zone.clone(),
         ..config
@@ -101,6 +102,7 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     let addresses = update_all_peer_urls(&nodes).await;
     assert_all_serve(&nodes, &addresses, "updated").await;
 
+    // A member that restarts at its old address does not undo the update with its stale flags.
     restart(
         &mut nodes,
         0,
@@ -110,13 +112,14 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     .await;
     assert_all_serve(&nodes, &addresses, "restarted in place").await;
 
+    // The members move to their new addresses one at a time.
     for (i, address) in addresses.iter().enumerate() {
         restart(&mut nodes, i, stale_config(&machines, i, address), "moved").await;
     }
     wait_until_all_moved(&machines).await;
     assert_all_serve(&nodes, &addresses, "moved").await;
 
-    // A flag that the operator has changed since is not stale.
+    // A peer URL flag that the operator changes after the update is not stale, and takes effect.
     let mut addresses = addresses;
     addresses[1] = free_address();
     let config = Config {

@@ -11,7 +11,7 @@ async fn first_member_list_includes_the_local_client_urls() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 4);
     let bootstrap_expect = 3;
-    let start_and_list = async |i: usize| {
+    let start_and_check_member_list = async |i: usize| {
         let mut config = machines[i].config(
             &format!("n{i}"),
             dynamic_bootstrap(&machines, bootstrap_expect),
@@ -33,7 +33,8 @@ async fn first_member_list_includes_the_local_client_urls() {
         test_node
     };
 
-    let mut nodes = futures::future::join_all((0..3).map(&start_and_list)).await;
-    nodes.push(start_and_list(3).await);
+    // Three nodes create the cluster, and the fourth joins it.
+    let mut nodes = futures::future::join_all((0..3).map(&start_and_check_member_list)).await;
+    nodes.push(start_and_check_member_list(3).await);
     futures::future::join_all(nodes.into_iter().map(TestNode::stop)).await;
 }

@@ -7,7 +7,11 @@ use kv_node::recover::{Args, run as run_recover};
 
 use super::*;
 
-/// The arguments of `recover`. Without `into`, it is a dry run that changes nothing.
+/// Without a target machine, `recover` only checks its arguments and changes nothing.
+const DRY_RUN: Option<&Machine> = None;
+
+/// The arguments of `recover`. `lost` names the members that will never return, and `into` is the
+/// machine that receives the data directory of the new cluster.
 fn recover_args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
     Args {
         survivors: survivors
@@ -39,7 +43,8 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     wait_for_equal_hashes(&nodes).await;
     let revision = nodes[0].node.store().revision();
 
-    let in_use_error = recover_error(&recover_args(&[&machines[1]], &["n2"], None));
+    // Recovery is refused while a survivor is running.
+    let in_use_error = recover_error(&recover_args(&[&machines[1]], &["n2"], DRY_RUN));
     assert!(
         in_use_error.contains("is in use by another process"),
         "{in_use_error}"
@@ -55,6 +60,8 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     })
     .await;
 
+    // It is also refused if the members that are not lost are a quorum, or if the target directory
+    // contains data.
     let has_quorum_error =
         recover_error(&recover_args(&survivors, &["n2", "n3"], Some(&new_machine)));
     assert!(
@@ -68,7 +75,8 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
         "{not_empty_error}"
     );
 
-    run_recover(&recover_args(&survivors, &lost, None)).unwrap();
+    // A dry run creates nothing. The real run then takes the data of n1, which has all writes.
+    run_recover(&recover_args(&survivors, &lost, DRY_RUN)).unwrap();
     assert!(!new_machine.dir.exists(), "created without --into");
     run_recover(&recover_args(&survivors, &lost, Some(&new_machine))).unwrap();
 
@@ -82,24 +90,24 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     test_node.put("after", "2").await;
     test_node.stop().await;
 
-    // A member of the old cluster that is back meanwhile does not keep the new one from starting.
+    // A running member of the old cluster does not prevent the new cluster from starting.
     let old_node = start(machines[0].config("n0", static_bootstrap(&machines))).await;
     let test_node = start_new().await;
     old_node.stop().await;
     assert_eq!(test_node.get("after").await.unwrap(), "2");
 
-    // Others join it with empty directories. A node that returns with its old data is fenced.
+    // Two nodes with empty directories join the new cluster.
     let others: Vec<Machine> = (0..2)
         .map(|i| Machine::new(root.path(), &format!("other{i}")))
         .collect();
-    let join = Bootstrap::Dynamic {
+    let join_new_cluster = Bootstrap::Dynamic {
         join: vec![new_machine.peer_address.clone()],
         expect: None,
     };
     let joining = others
         .iter()
         .enumerate()
-        .map(|(i, machine)| start(machine.config(&format!("o{i}"), join.clone())));
+        .map(|(i, machine)| start(machine.config(&format!("o{i}"), join_new_cluster.clone())));
     let mut nodes = futures::future::join_all(joining).await;
     nodes.push(test_node);
     wait_until("three voters", || {
@@ -108,7 +116,8 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     .await;
     wait_for_equal_hashes(&nodes).await;
 
-    let fenced_error = run_until_error(machines[3].config("n3", join.clone())).await;
+    // A node that returns with its old data is fenced.
+    let fenced_error = run_until_error(machines[3].config("n3", join_new_cluster.clone())).await;
     assert!(
         fenced_error.contains("cluster was replaced"),
         "{fenced_error}"
@@ -126,10 +135,10 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     .unwrap();
     let test_node = start(new_machine.config("n3", static_bootstrap(&machines))).await;
     assert_eq!(test_node.get("after").await, None);
-    let successor_error = run_until_error(others[0].config("o0", join)).await;
+    let second_cluster_error = run_until_error(others[0].config("o0", join_new_cluster)).await;
     assert!(
-        successor_error.contains("cluster was replaced"),
-        "{successor_error}"
+        second_cluster_error.contains("cluster was replaced"),
+        "{second_cluster_error}"
     );
     test_node.stop().await;
 }

@@ -4,7 +4,7 @@
 
 use kv_node::internals::{self, Formats};
 use kv_process::words::with_causes;
-use kv_store::internals::format;
+use kv_store::internals::format as store_format;
 
 use crate::common::{
     Launcher, TestNode, find_leader, start_with_env, stop_all, wait_until, wait_until_ready,
@@ -40,7 +40,8 @@ async fn undo(launcher: &Launcher, nodes: &[TestNode], index: usize) -> u16 {
         .as_u16()
 }
 
-/// Three nodes, of which the leader and one more are a version ahead of this build.
+/// Starts three nodes, of which the leader and one more claim a protocol version one higher than
+/// that of this build.
 async fn start_partly_upgraded(flags: &[String]) -> (Launcher, Vec<TestNode>) {
     let mut launcher = Launcher::new(3).with_settings(|index, settings| {
         if index > 0 {
@@ -72,11 +73,11 @@ async fn start_partly_upgraded(flags: &[String]) -> (Launcher, Vec<TestNode>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn undo_and_standby_work_with_mixed_protocol_versions() {
     let (launcher, primary) = start_partly_upgraded(&[]).await;
-    let source = format!(
+    let standby_flag = format!(
         "--standby-of=http://{}",
         launcher.machines[1].client_address
     );
-    let (_launcher, standby) = start_partly_upgraded(&[source]).await;
+    let (_launcher, standby) = start_partly_upgraded(&[standby_flag]).await;
 
     for (index, test_node) in primary.iter().enumerate() {
         test_node.put("key", "right").await;
@@ -103,9 +104,12 @@ async fn new_standby_is_not_ready_until_it_has_recorded_its_source() {
         offline_source.machines[0].client_address
     )];
     let test_node = launcher.start(0).await;
-    let checks = test_node.node.checks();
-    let standby = checks.iter().find(|check| check.name == "standby").unwrap();
-    assert!(standby.failure.is_some());
+    let readiness_checks = test_node.node.checks();
+    let standby_check = readiness_checks
+        .iter()
+        .find(|check| check.name == "standby")
+        .unwrap();
+    assert!(standby_check.failure.is_some());
     test_node.stop().await;
 }
 
@@ -117,6 +121,7 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     let mut nodes = futures::future::join_all((0..3).map(|index| start(&launcher, index))).await;
     nodes[0].put("key", "kept").await;
 
+    // Remove the flag from all members but the last. That one still blocks new features, like undo.
     for index in 0..2 {
         launcher.flags[index].clear();
         restart(&launcher, &mut nodes, index).await;
@@ -140,19 +145,21 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     assert!(
         nodes
             .iter()
-            .all(|test_node| format(test_node.node.store()) == 3)
+            .all(|test_node| store_format(test_node.node.store()) == 3)
     );
 
+    // Once no member has the flag, all stores are upgraded.
     launcher.flags[2].clear();
     restart(&launcher, &mut nodes, 2).await;
     wait_until("all stores have changed", || {
         nodes
             .iter()
-            .all(|test_node| format(test_node.node.store()) == Formats::NEWEST.store)
+            .all(|test_node| store_format(test_node.node.store()) == Formats::NEWEST.store)
     })
     .await;
     assert_eq!(nodes[2].get("key").await.unwrap(), "kept");
 
+    // A node with an upgraded store refuses to start with the flag.
     nodes.remove(2).stop().await;
     launcher.flags[2] = compatibility_flags;
     let settings = launcher.settings(2);

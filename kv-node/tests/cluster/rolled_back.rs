@@ -18,22 +18,22 @@ fn copy_dir(from: &Path, to: &Path) {
 /// Stops the second and the third of three nodes, and removes them from `nodes`. The directory of
 /// the third one, which has this `config`, is left as it was before its latest writes. Returns the
 /// ID of the third one.
-async fn roll_back(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
+async fn roll_back_third_node(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
     let dir = &config.data_dir;
     let copy = config.data_dir.with_extension("copy");
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     copy_dir(dir, &copy);
 
-    // With the second node down, a write needs the confirmation of the third.
+    // With the second node down, a write needs the acknowledgement of the third.
     let third = start(config.clone()).await;
     nodes.pop().unwrap().stop().await;
     wait_until("the first node leads", || {
         nodes[0].is_leader() || third.is_leader()
     })
     .await;
-    // The first node must lead, so that it receives and remembers the third one's confirmation. It
-    // later recognizes the rollback by that.
+    // The first node must lead, so that it records which entries the third has acknowledged. It
+    // later detects the rollback because the third no longer has those entries.
     let first_id = nodes[0].node.identity().member_id;
     while !nodes[0].is_leader() {
         third
@@ -51,7 +51,7 @@ async fn roll_back(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
 }
 
 /// Runs a node that must exit because the data of the member with this ID is an older copy.
-async fn assert_exits(config: Config, id: u64) {
+async fn assert_exits_as_rolled_back(config: Config, id: u64) {
     let run = Box::pin(kv_node::run_node(
         config,
         Env::real(),
@@ -72,24 +72,24 @@ async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
     let machines = create_machines(root.path(), 3);
     let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
-    let id = roll_back(&mut nodes, &config(2)).await;
+    let id = roll_back_third_node(&mut nodes, &config(2)).await;
 
-    // The node waits half an election timeout for its peers to report the rollback, so this timeout
-    // only ends a hung test.
+    // With `--initial-cluster`, the node exits. It waits only half an election timeout for its
+    // peers to report the rollback, so a long timeout keeps a slow machine from failing the test.
     let static_config = Config {
         election_timeout_ms: 2 * TEST_TIMEOUT.as_millis() as u64,
         ..machines[2].config("n2", existing_cluster_bootstrap(&machines))
     };
-    assert_exits(static_config.clone(), id).await;
+    assert_exits_as_rolled_back(static_config.clone(), id).await;
 
-    // The node waits ten election timeouts for a quorum of the others, which cannot exist while the
-    // second node is down.
+    // With `--join`, the node would replace itself, but that needs a quorum of the others, and the
+    // second node is down. It exits after ten election timeouts, which are kept short here.
     let without_quorum = Config {
         heartbeat_interval_ms: 25,
         election_timeout_ms: 100,
         ..config(2)
     };
-    assert_exits(without_quorum, id).await;
+    assert_exits_as_rolled_back(without_quorum, id).await;
     assert!(
         machines[2].dir.join("store").exists(),
         "even old data may be needed"
@@ -98,8 +98,10 @@ async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
     nodes.push(start(config(1)).await);
     nodes[0].put("with", "a quorum").await;
     // With a static list, only the operator may replace the member.
-    assert_exits(static_config, id).await;
+    assert_exits_as_rolled_back(static_config, id).await;
 
+    // With `--join` and a quorum, the node joins as a new member. `run_node` returns once the
+    // future `replaced` completes.
     let replaced = wait_until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
         members.len() == 3

@@ -1,6 +1,6 @@
-//! A follower that asks for a read index confirms the leader itself, but only if the two are a
-//! quorum. It does so with a term ack: a statement in its request that it has voted in no later
-//! term.
+//! A follower's request for a read index contains a term ack: a statement that it has voted in no
+//! later term. The leader counts that as a confirmation of its leadership, but may serve the read
+//! without asking other members only if the leader and this follower are a quorum.
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/term_acks.rs`.
 
@@ -20,7 +20,8 @@ async fn minority_with_the_leader_cannot_serve_linearizable_reads() {
     let follower = (leader + 1) % 5;
     let minority = [leader, follower].map(|index| peer_port(&launcher.machines[index]));
     network.set_rule(move |from, to| {
-        if minority.contains(&from) == minority.contains(&to) {
+        let on_same_side = minority.contains(&from) == minority.contains(&to);
+        if on_same_side {
             LinkState::Open
         } else {
             LinkState::Stalled

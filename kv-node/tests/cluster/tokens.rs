@@ -20,6 +20,9 @@ use crate::common::{ManualClock, wait_until_ready};
 /// pause but not two.
 const PAUSE: Duration = Duration::from_secs(200);
 
+/// The lowest cost that bcrypt allows, so that hashing passwords is fast.
+const BCRYPT_COST_MIN: u32 = 4;
+
 /// A cluster in which root has logged in. One more node can join it.
 struct TestCluster {
     nodes: Vec<TestNode>,
@@ -37,7 +40,7 @@ impl TestCluster {
             Arc::new(move || SystemTime::UNIX_EPOCH.elapsed().unwrap() + clock_offset());
         let launcher = Launcher::new(initial_members + 1)
             .with_discovery(initial_members)
-            .with_settings(|_, settings| settings.auth.bcrypt_cost = Some(4))
+            .with_settings(|_, settings| settings.auth.bcrypt_cost = Some(BCRYPT_COST_MIN))
             .with_env(move |_, env| env.unix_time = unix_time.clone());
 
         let nodes = launcher.start_cluster().await;
@@ -46,6 +49,7 @@ impl TestCluster {
         }
 
         let client = Client::new(&launcher.machines[0]);
+        // This also creates the users root and alice.
         enable_auth(&client).await;
         let token = client.login("root", "root's").await;
         // Wait until all nodes have applied the changes to authentication.
@@ -78,13 +82,13 @@ impl TestCluster {
         self.clock.advance(pause);
         let client = self.client(index);
         let response = KvClient::new(client.channel())
-            .range(client.request(range()))
+            .range(client.request(range_request()))
             .await;
         response.map(drop).map_err(|status| status.code())
     }
 }
 
-fn range() -> RangeRequest {
+fn range_request() -> RangeRequest {
     RangeRequest {
         key: "k".into(),
         ..RangeRequest::default()
@@ -109,10 +113,11 @@ async fn a_token_in_use_is_valid_on_other_members_and_on_new_ones() {
     cluster.start_node(3).await;
     assert_eq!(cluster.read_after(PAUSE, 3).await, Ok(()));
 
-    // The only member that has seen the last use is gone.
+    // The token stays valid after the member on which it was last used has stopped.
     cluster.nodes.pop().unwrap().stop().await;
     assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
 
+    // It expires when it is no longer used.
     assert_eq!(
         cluster.read_after(2 * PAUSE, 1).await,
         Err(Code::Unauthenticated)
@@ -144,6 +149,7 @@ async fn requests_on_a_stream_keep_its_token_valid() {
         .await;
     let mut responses = opened.unwrap().into_inner();
 
+    // Each request counts as a use of the token, even though the lease does not exist.
     for _ in 0..3 {
         cluster.clock.advance(PAUSE);
         requests
@@ -159,27 +165,32 @@ async fn requests_on_a_stream_keep_its_token_valid() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable() {
     let mut cluster = TestCluster::start(2).await;
-    let busy = cluster.client(0);
-    let idle = busy.with_token(&busy.login("alice", "alice's").await);
+    let active_client = cluster.client(0);
+    let idle_client = active_client.with_token(&active_client.login("alice", "alice's").await);
     cluster.nodes.pop().unwrap().stop().await;
     wait_until("no leader", || cluster.nodes[0].node.leader().is_none()).await;
 
-    let mut kv = KvClient::new(busy.channel());
+    // The failed calls renew root's token, while alice's unused token passes its expiry time.
+    let mut kv = KvClient::new(active_client.channel());
     for _ in 0..2 {
         cluster.clock.advance(PAUSE);
-        let read = kv.range(requiring_leader(busy.request(range()))).await;
+        let read = kv
+            .range(requiring_leader(active_client.request(range_request())))
+            .await;
         assert_eq!(read.unwrap_err().code(), Code::Unavailable);
     }
 
+    // Without a quorum, the node cannot tell whether another member has renewed alice's token. It
+    // therefore reports that it is unavailable, and not that the token is invalid.
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest::default())),
     };
-    let mut request = idle.request(futures::stream::iter([create]));
+    let mut request = idle_client.request(futures::stream::iter([create]));
     // This header identifies etcd's Go client, whose calls wait only briefly for a leader.
     request
         .metadata_mut()
         .insert("client-api-version", "3.6".parse().unwrap());
-    let mut watch = WatchClient::new(idle.channel())
+    let mut watch = WatchClient::new(idle_client.channel())
         .watch(request)
         .await
         .unwrap()
@@ -191,7 +202,7 @@ async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable
         "http://{}/v1/cluster",
         cluster.launcher.machines[0].client_address
     );
-    let token = idle
+    let token = idle_client
         .request(())
         .metadata()
         .get("token")
@@ -205,9 +216,10 @@ async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable
         .await;
     assert_eq!(cluster_report.unwrap().status(), 401);
 
+    // With a quorum again, root's token is still valid, and alice's is rejected.
     cluster.start_node(1).await;
     assert_eq!(cluster.read_after(PAUSE, 1).await, Ok(()));
-    let read = kv.range(idle.request(range())).await;
+    let read = kv.range(idle_client.request(range_request())).await;
     assert_eq!(read.unwrap_err().code(), Code::Unauthenticated);
     stop_all(cluster.nodes).await;
 }

@@ -19,11 +19,11 @@ use super::{
     start_with_env,
 };
 
-/// Changes something of the node with this index, before each of its starts.
+/// Modifies the settings or the environment of the node with this index, before each of its starts.
 type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
 
-/// The machines `n0`, `n1`, … and what their nodes start with. It owns their data, so it must
-/// outlive the nodes.
+/// Starts nodes on the machines `n0`, `n1`, … It owns their data directories, so it must outlive
+/// the nodes.
 ///
 /// ```ignore
 /// let mut launcher = Launcher::new(3).with_settings(|_, settings| settings.quota_bytes = 100_000);
@@ -37,7 +37,7 @@ type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
 /// [`start_with_env`].
 pub(crate) struct Launcher {
     pub(crate) machines: Vec<Machine>,
-    /// Further flags for each node. They win over those of the launcher.
+    /// Additional flags for each node. They override the launcher's defaults.
     pub(crate) flags: Vec<Vec<String>>,
     /// The number of initial members with `--join`. `None` for a static list of all machines.
     bootstrap_expect: Option<usize>,
@@ -47,7 +47,7 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    /// Machines that all bootstrap a cluster, from a static list.
+    /// Creates `count` machines, all of which are initial members in `--initial-cluster`.
     pub(crate) fn new(count: usize) -> Launcher {
         let root = tempfile::tempdir().unwrap();
         Launcher {
@@ -87,12 +87,12 @@ impl Launcher {
 
     /// Lets the nodes reach their peers through a network whose links the test controls.
     pub(crate) fn with_network(self, network: &TestNetwork) -> Launcher {
-        let dials: Vec<_> = self
+        let dialers: Vec<_> = self
             .machines
             .iter()
             .map(|machine| network.dial(peer_port(machine)))
             .collect();
-        self.with_env(move |index, env| env.dial = dials[index].clone())
+        self.with_env(move |index, env| env.dial = dialers[index].clone())
     }
 
     /// The command line of a node.
@@ -149,8 +149,8 @@ impl Launcher {
         ]
     }
 
-    /// The settings for the next start of a node. They also depend on what its data directory
-    /// remembers.
+    /// The settings for the next start of a node. They also depend on the flags that earlier
+    /// starts have persisted in its data directory.
     pub(crate) fn settings(&self, index: usize) -> Settings {
         let mut settings = internals::settings(self.args(index)).unwrap();
         self.settings_adjustments

@@ -15,8 +15,8 @@ use super::free_address;
 pub(super) const HEARTBEAT_INTERVAL_MS: u64 = 75;
 /// Long enough that a busy machine causes no election.
 pub(crate) const ELECTION_TIMEOUT_MS: u64 = 2000;
-/// For tests that wait for several election timeouts, as until a lost quorum is noticed. They must
-/// tolerate an election at any time.
+/// For tests that wait for several election timeouts, for example until a lost quorum is noticed.
+/// They must tolerate an election at any time.
 pub(crate) const SHORT_ELECTION_TIMEOUT_MS: u64 = 300;
 /// Far below the default, so that a few hundred writes purge the log.
 pub(super) const SNAPSHOT_COUNT: u64 = 50;
@@ -39,9 +39,8 @@ impl Machine {
         }
     }
 
-    /// The public `Config` of a node on this machine, built without flags. It is for tests in which
-    /// a machine starts under other names or with other lists of members than
-    /// [`Launcher`](super::Launcher) would give it.
+    /// The public `Config` of a node on this machine, built without flags. Use it instead of
+    /// [`Launcher`](super::Launcher) if a test must choose the name or the list of members.
     pub(crate) fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
         Config {
             name: name.to_owned(),
@@ -94,13 +93,13 @@ pub(crate) fn static_bootstrap(machines: &[Machine]) -> Bootstrap {
 }
 
 /// Discovers peers among these machines, as `--join` with `--bootstrap-expect` does.
-pub(crate) fn dynamic_bootstrap(machines: &[Machine], expect: usize) -> Bootstrap {
+pub(crate) fn dynamic_bootstrap(machines: &[Machine], initial_members: usize) -> Bootstrap {
     Bootstrap::Dynamic {
         join: machines
             .iter()
             .map(|machine| machine.peer_address.clone())
             .collect(),
-        expect: Some(expect),
+        expect: Some(initial_members),
     }
 }
 

@@ -36,15 +36,15 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of
 /// a binary in one process. `name` is the full name of the calling test, with its module.
 pub(crate) async fn run_in_child_process(name: &str, test: impl AsyncFnOnce()) {
-    const IS_CHILD: &str = "QUORATE_TEST_OWN_PROCESS";
-    if env::var_os(IS_CHILD).is_some() {
+    const CHILD_MARKER_VARIABLE: &str = "QUORATE_TEST_OWN_PROCESS";
+    if env::var_os(CHILD_MARKER_VARIABLE).is_some() {
         return test().await;
     }
 
     let mut child = Command::new(env::current_exe().unwrap());
     let output = child
         .args(["--exact", name])
-        .env(IS_CHILD, "1")
+        .env(CHILD_MARKER_VARIABLE, "1")
         .output()
         .unwrap();
 
@@ -57,9 +57,11 @@ pub(crate) async fn run_in_child_process(name: &str, test: impl AsyncFnOnce()) {
     );
 }
 
-/// An address for a server of this test.
+/// A loopback address with an unused port.
 pub(crate) fn free_address() -> String {
-    format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
+    let port_count = 1;
+    let port = kv_process::ports::reserve(port_count).unwrap();
+    format!("127.0.0.1:{port}")
 }
 
 /// Polls a condition on the state of nodes until it is true.
@@ -96,7 +98,7 @@ pub(crate) async fn wait_for_readyz_message(expected: &str, address: &str) {
     }
 }
 
-/// Waits until the node with this address for clients is ready, as a primary or as a standby.
+/// Waits until the node with this client address is ready, as a primary or as a standby.
 pub(crate) async fn wait_until_ready(address: &str) {
     let url = format!("http://{address}/readyz?exclude=standby");
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -114,18 +116,19 @@ pub(crate) async fn wait_until_ready(address: &str) {
 
 /// A monotonic clock that only moves when a test advances it. Leases expire by the clock of a node.
 #[derive(Clone, Default)]
-pub(crate) struct ManualClock(Arc<AtomicU64>);
+pub(crate) struct ManualClock {
+    elapsed_ms: Arc<AtomicU64>,
+}
 
 impl ManualClock {
-    /// Advances the clock.
     pub(crate) fn advance(&self, duration: Duration) {
-        self.0
+        self.elapsed_ms
             .fetch_add(duration.as_millis() as u64, Ordering::SeqCst);
     }
 
     /// The clock for [`kv_node::Env::monotonic`].
     pub(crate) fn monotonic(&self) -> Arc<dyn Fn() -> Duration + Send + Sync> {
-        let clock = self.0.clone();
-        Arc::new(move || Duration::from_millis(clock.load(Ordering::SeqCst)))
+        let elapsed_ms = self.elapsed_ms.clone();
+        Arc::new(move || Duration::from_millis(elapsed_ms.load(Ordering::SeqCst)))
     }
 }

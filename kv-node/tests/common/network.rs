@@ -32,7 +32,8 @@ pub(crate) enum LinkState {
     Broken,
 }
 
-/// Decides by two peer ports: that of the node that connected, and that of the other node.
+/// Returns the state of a link from two peer ports: first that of the node that opened the
+/// connection, then that of the node that accepted it.
 type LinkRule = Box<dyn Fn(u16, u16) -> LinkState + Send>;
 
 /// The connections of all nodes to their peers. A node is identified by its peer port.
@@ -43,13 +44,19 @@ struct NetworkState {
     rule: LinkRule,
     /// The tasks that use connections. They are woken when the rule is replaced.
     wakers: Vec<Waker>,
-    /// By the peer port of the receiver.
+    /// The total bytes sent to each node, by its peer port.
     sent_bytes: BTreeMap<u16, usize>,
-    /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so
-    /// many bytes.
-    send_limit: Option<(u16, usize)>,
+    /// Applies until the rule is replaced.
+    send_limit: Option<SendLimit>,
     /// The bytes sent over each open connection, by the peer port that it leads to.
-    connections: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
+    connection_counters: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
+}
+
+/// Stalls the links to a node once more than `bytes` have been sent to it.
+#[derive(Clone, Copy)]
+struct SendLimit {
+    peer_port: u16,
+    bytes: usize,
 }
 
 impl Default for TestNetwork {
@@ -59,7 +66,7 @@ impl Default for TestNetwork {
             wakers: Vec::new(),
             sent_bytes: BTreeMap::new(),
             send_limit: None,
-            connections: BTreeMap::new(),
+            connection_counters: BTreeMap::new(),
         };
         TestNetwork(Arc::new(Mutex::new(state)))
     }
@@ -74,10 +81,10 @@ impl TestNetwork {
         state.wakers.drain(..).for_each(Waker::wake);
     }
 
-    /// Cuts off a node from all others, and heals all other connections.
-    pub(crate) fn isolate(&self, node: u16) {
+    /// Cuts off the node with this peer port from all others, and heals all other connections.
+    pub(crate) fn isolate(&self, port: u16) {
         self.set_rule(move |from, to| {
-            if node == from || node == to {
+            if port == from || port == to {
                 LinkState::Stalled
             } else {
                 LinkState::Open
@@ -87,7 +94,10 @@ impl TestNetwork {
 
     /// Holds back what is sent to a node after this many bytes, until the rule is replaced.
     pub(crate) fn stall_after(&self, to: u16, bytes: usize) {
-        self.0.lock().unwrap().send_limit = Some((to, bytes));
+        self.0.lock().unwrap().send_limit = Some(SendLimit {
+            peer_port: to,
+            bytes,
+        });
     }
 
     pub(crate) fn heal(&self) {
@@ -107,19 +117,19 @@ impl TestNetwork {
 
     /// Waits until the connections that have sent more than `bytes` to a node are closed.
     ///
-    /// A connection that opens while data is held back may never close: unlike a socket, it cannot
-    /// even buffer its first bytes.
+    /// The threshold excludes connections that were opened on a stalled link. Those may never
+    /// close, because unlike a real socket they cannot even buffer their first bytes.
     pub(crate) async fn wait_until_closed(&self, to: u16, bytes: usize) {
-        let connections = self
+        let counters = self
             .0
             .lock()
             .unwrap()
-            .connections
+            .connection_counters
             .remove(&to)
             .unwrap_or_default();
         wait_until("the connections are closed", || {
-            let mut open = connections.iter().filter_map(Weak::upgrade);
-            open.all(|sent| sent.load(Ordering::Relaxed) <= bytes)
+            let mut open_connections = counters.iter().filter_map(Weak::upgrade);
+            open_connections.all(|sent| sent.load(Ordering::Relaxed) <= bytes)
         })
         .await;
     }
@@ -127,8 +137,9 @@ impl TestNetwork {
     /// Returns the state of a link, and registers the task to be woken when the rule is replaced.
     fn link_state(&self, from: u16, to: u16, context: &mut Context<'_>) -> LinkState {
         let mut state = self.0.lock().unwrap();
-        let is_over_limit = state.send_limit.is_some_and(|(limited_port, bytes)| {
-            limited_port == to && state.sent_bytes.get(&to) > Some(&bytes)
+        let is_over_limit = state.send_limit.is_some_and(|limit| {
+            let sent_bytes = state.sent_bytes.get(&to).copied().unwrap_or(0);
+            limit.peer_port == to && sent_bytes > limit.bytes
         });
         let link_state = if is_over_limit {
             LinkState::Stalled
@@ -136,7 +147,7 @@ impl TestNetwork {
             (state.rule)(from, to)
         };
 
-        // Register the task even if the link is open. It may go on to wait for data that never
+        // Register the task even if the link is open. It may later wait for data that never
         // arrives, and must notice if the link breaks meanwhile.
         let waker = context.waker();
         if !state
@@ -149,7 +160,8 @@ impl TestNetwork {
         link_state
     }
 
-    /// Connects a node to its peers through this network.
+    /// Returns the function with which the node at peer port `from` connects to its peers through
+    /// this network.
     pub(super) fn dial(&self, from: u16) -> Dial {
         let network = self.clone();
         Arc::new(move |endpoint: Endpoint, _| {
@@ -165,7 +177,7 @@ impl TestNetwork {
                         let sent_bytes = Arc::default();
                         let mut state = network.0.lock().unwrap();
                         state
-                            .connections
+                            .connection_counters
                             .entry(to)
                             .or_default()
                             .push(Arc::downgrade(&sent_bytes));
@@ -247,11 +259,6 @@ impl AsyncWrite for Connection {
 }
 
 pub(crate) fn peer_port(machine: &Machine) -> u16 {
-    machine
-        .peer_address
-        .rsplit_once(':')
-        .unwrap()
-        .1
-        .parse()
-        .unwrap()
+    let (_host, port) = machine.peer_address.rsplit_once(':').unwrap();
+    port.parse().unwrap()
 }

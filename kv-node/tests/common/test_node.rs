@@ -1,4 +1,4 @@
-//! Running nodes: how they start and end, and what most tests ask of them.
+//! Helpers that start and stop nodes, and read and write keys through them.
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, maybe_done};
@@ -41,7 +41,7 @@ pub(crate) fn start_with_env(
     })
 }
 
-/// Runs a node that must end with an error, and returns that.
+/// Runs a node that must end with an error, and returns the message with its causes.
 pub(crate) async fn run_until_error(settings: impl Into<Settings>) -> String {
     let run = internals::run(settings.into(), Env::real(), std::future::pending());
     with_causes(&Box::pin(run).await.unwrap_err())
@@ -56,11 +56,14 @@ impl TestNode {
     ///
     /// A proposal with an unknown outcome can still be applied after a read has missed it. Each
     /// attempt therefore requires that the key is unchanged, so at most one of them takes effect.
-    /// Nobody else may write the key at the same time.
+    /// No other task may write the key at the same time.
     pub(crate) async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
         let deadline = Instant::now() + TEST_TIMEOUT;
         let value = value.as_ref();
-        let mod_revision = self.read(key).await.map_or(0, |kv| kv.mod_revision);
+        let mod_revision = self
+            .get_key_value(key)
+            .await
+            .map_or(0, |kv| kv.mod_revision);
         let put = put_if_unchanged(key, value, mod_revision);
 
         loop {
@@ -73,15 +76,18 @@ impl TestNode {
                         return;
                     }
                 }
-                Err(error) => assert!(
-                    error.is_unknown() || error == ProposeError::NoLeader,
-                    "{key}: {error}"
-                ),
+                Err(error) => {
+                    let is_outcome_unknown = error.is_unknown();
+                    assert!(
+                        is_outcome_unknown || error == ProposeError::NoLeader,
+                        "{key}: {error}"
+                    );
+                }
             }
 
             // The outcome is unknown, or the key has changed. Check whether an attempt took effect.
             if let Some(written) = self
-                .read(key)
+                .get_key_value(key)
                 .await
                 .filter(|kv| kv.mod_revision != mod_revision)
             {
@@ -118,11 +124,11 @@ impl TestNode {
     }
 
     pub(crate) async fn get(&self, key: &str) -> Option<Bytes> {
-        self.read(key).await.map(|kv| kv.value)
+        self.get_key_value(key).await.map(|kv| kv.value)
     }
 
     /// A linearizable read, which waits for a leader.
-    async fn read(&self, key: &str) -> Option<KeyValue> {
+    async fn get_key_value(&self, key: &str) -> Option<KeyValue> {
         let deadline = Instant::now() + TEST_TIMEOUT;
         while let Err(error) = self.node.read_barrier(deadline).await {
             assert!(
@@ -201,9 +207,8 @@ pub(crate) async fn wait_for_equal_hashes(nodes: &[TestNode]) {
 /// Stops nodes without waiting for a timeout.
 ///
 /// A leader that stops waits up to an election timeout for a follower to take over. If nodes
-/// stopped one after another, the last one would always wait that long. So the followers begin to
-/// stop, which they do without a leader transfer, and are not polled again until the leader has
-/// transferred its leadership to one of them.
+/// stopped one after another, the last one would always wait that long. The followers therefore
+/// begin to stop first, and are paused until the leader has transferred its leadership and stopped.
 pub(crate) async fn stop_all(nodes: Vec<TestNode>) {
     let (leaders, followers): (Vec<TestNode>, Vec<TestNode>) =
         nodes.into_iter().partition(TestNode::is_leader);
@@ -211,6 +216,8 @@ pub(crate) async fn stop_all(nodes: Vec<TestNode>) {
         .into_iter()
         .map(|test_node| Box::pin(maybe_done(test_node.stop())))
         .collect();
+    // A single poll takes each follower past the point at which a leader would start a transfer.
+    // `maybe_done` allows awaiting the future below even if this poll completes it.
     for follower in &mut stopping {
         let _ = futures::poll!(follower);
     }
@@ -221,16 +228,17 @@ pub(crate) async fn stop_all(nodes: Vec<TestNode>) {
 
 /// Waits until one of the nodes leads, and returns its index.
 pub(crate) async fn wait_for_leader(nodes: &[TestNode]) -> usize {
+    let except = None;
     let mut leader = None;
     wait_until("a leader", || {
-        leader = find_leader(nodes, None);
+        leader = find_leader(nodes, except);
         leader.is_some()
     })
     .await;
     leader.unwrap()
 }
 
-/// The node that leads, ignoring one of them.
+/// The index of the node that leads. The node with the index `except` is ignored.
 pub(crate) fn find_leader(nodes: &[TestNode], except: Option<usize>) -> Option<usize> {
     nodes
         .iter()

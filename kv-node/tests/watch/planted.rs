@@ -1,12 +1,10 @@
-//! Checks that the property test of watches finds the known mistakes in watches (tests/planted).
-//! Each mistake is enabled in a separate process.
-//!
-//! A mistake is a deliberate bug in the product's code, which is inactive until `plant` enables it.
+//! Checks that the property test of watches detects the planted bugs in watches, which
+//! `tests/planted` lists as `MISTAKES`. Each one is enabled in a separate process.
 
 use std::{env, process::Command};
 
 use proptest::prelude::ProptestConfig;
-use quorate_planted::{MISTAKES, plant};
+use quorate_planted::{MISTAKES, plant as enable_mistake};
 
 use super::property;
 
@@ -23,7 +21,7 @@ fn make_a_mistake() {
         .iter()
         .find(|mistake| mistake.name == name)
         .unwrap();
-    plant(*mistake);
+    enable_mistake(*mistake);
 
     let config = ProptestConfig {
         cases: 96,
@@ -55,11 +53,13 @@ fn assert_detected(mistake: &str) {
     assert!(stdout.contains("broken: "), "{stdout}");
 }
 
+/// The bug makes a watch that has just caught up miss the next revision.
 #[test]
 fn watch_skips_at_sync() {
     assert_detected("watch-skips-at-sync");
 }
 
+/// The bug makes a watch skip compacted revisions without reporting an error.
 #[test]
 fn watch_hides_compaction() {
     assert_detected("watch-hides-compaction");

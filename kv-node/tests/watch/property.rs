@@ -42,12 +42,12 @@ pub(crate) fn check(config: ProptestConfig) -> Result<(), TestError<Vec<Step>>> 
 pub(crate) enum Step {
     /// The leader appends commands to the log.
     Write(Vec<Command>),
-    /// The node with the first number applies as many entries as the second number says.
-    Follow(usize, usize),
+    /// A node applies up to this many further entries of the log.
+    Apply { node: usize, entries: usize },
     /// A snapshot of the latest state replaces a node's store.
-    Replace(usize),
+    InstallSnapshot { node: usize },
     /// A node removes compacted records from its store.
-    Sweep(usize),
+    Sweep { node: usize },
     /// A watch is added to a feed.
     Watch {
         feed: usize,
@@ -56,18 +56,24 @@ pub(crate) enum Step {
         start: Option<i64>,
     },
     /// A watch continues in another feed, usually on another node.
-    Move(prop::sample::Index, usize),
-    Cancel(prop::sample::Index),
-    /// The feed with the first number is read as many times as the second number says.
-    Read(usize, usize),
+    Move {
+        watch: prop::sample::Index,
+        to_feed: usize,
+    },
+    /// A watch is removed from its feed.
+    Cancel { watch: prop::sample::Index },
+    /// The notifications of a feed are read and checked.
+    Read { feed: usize, times: usize },
     /// A feed (the watches of one stream) is replaced by an empty one.
-    Drop(usize),
+    DropFeed { feed: usize },
 }
 
 const NODES: usize = 2;
 const FEEDS: usize = 4;
 /// Raft's own state, which a store saves with the applied entries but does not interpret.
 const NO_RAFT_STATE: Bytes = Bytes::new();
+/// The start revision of a watch that receives only future events.
+const FROM_NOW_ON: i64 = 0;
 /// Asks for the progress of a whole feed.
 const ALL_WATCHES: Option<WatchKey> = None;
 
@@ -118,15 +124,16 @@ fn spec() -> impl Strategy<Value = WatchSpec> {
         2 => Just(Bytes::from_static(b"g")),
     ];
     (key(), range_end, any::<(bool, bool, bool)>()).prop_map(
-        |(key, range_end, (previous, no_put, no_delete))| WatchSpec {
+        |(key, range_end, (with_prev_kv, no_put, no_delete))| WatchSpec {
             interest: Interest { key, range_end },
-            start_revision: 0,
+            start_revision: FROM_NOW_ON,
             // Half of the watches have no filter, and none filters out both kinds of events.
             filter: Filter {
                 no_put: no_put && no_delete,
                 no_delete: no_delete && !no_put,
             },
-            previous,
+            previous: with_prev_kv,
+            // The caller's own identifier for a watch, which this test does not use.
             tag: 0,
         },
     )
@@ -138,14 +145,14 @@ fn step() -> impl Strategy<Value = Step> {
     let any_index = any::<prop::sample::Index>;
     prop_oneof![
         8 => commands.prop_map(Step::Write),
-        12 => (0..NODES, 1..12_usize).prop_map(|(node, entries)| Step::Follow(node, entries)),
-        1 => (0..NODES).prop_map(Step::Replace),
-        1 => (0..NODES).prop_map(Step::Sweep),
+        12 => (0..NODES, 1..12_usize).prop_map(|(node, entries)| Step::Apply { node, entries }),
+        1 => (0..NODES).prop_map(|node| Step::InstallSnapshot { node }),
+        1 => (0..NODES).prop_map(|node| Step::Sweep { node }),
         4 => (0..FEEDS, spec(), start).prop_map(|(feed, spec, start)| Step::Watch { feed, spec, start }),
-        3 => (any_index(), 0..FEEDS).prop_map(|(index, feed)| Step::Move(index, feed)),
-        1 => any_index().prop_map(Step::Cancel),
-        8 => (0..FEEDS, 1..4_usize).prop_map(|(feed, times)| Step::Read(feed, times)),
-        1 => (0..FEEDS).prop_map(Step::Drop),
+        3 => (any_index(), 0..FEEDS).prop_map(|(watch, to_feed)| Step::Move { watch, to_feed }),
+        1 => any_index().prop_map(|watch| Step::Cancel { watch }),
+        8 => (0..FEEDS, 1..4_usize).prop_map(|(feed, times)| Step::Read { feed, times }),
+        1 => (0..FEEDS).prop_map(|feed| Step::DropFeed { feed }),
     ]
 }
 
@@ -159,13 +166,14 @@ struct WatchState {
 struct Node {
     store: Store,
     hub: Hub,
-    applied: usize,
+    applied_entries: usize,
 }
 
 /// A log, the state after applying all of it, nodes that follow it, and their watches.
 struct Model {
     reference_store: Store,
     log: Vec<kv_store::Entry>,
+    /// Every record that the log has written, including compacted ones.
     history: Vec<(Revision, Record)>,
     nodes: [Node; NODES],
     feeds: Vec<Feed>,
@@ -186,7 +194,7 @@ impl Model {
             Node {
                 hub: Hub::new(store.clone()),
                 store,
-                applied: 0,
+                applied_entries: 0,
             }
         });
 
@@ -215,11 +223,11 @@ impl Model {
                 self.history.extend(applied.records.iter().cloned());
                 self.log.extend(entries);
             }
-            Step::Follow(node, entries) => self.nodes[node].apply_entries(&self.log, entries),
-            Step::Replace(node) => {
+            Step::Apply { node, entries } => self.nodes[node].apply_entries(&self.log, entries),
+            Step::InstallSnapshot { node } => {
                 self.nodes[node].install_snapshot(&self.reference_store, self.log.len())
             }
-            Step::Sweep(node) => {
+            Step::Sweep { node } => {
                 while self.nodes[node].store.sweep_step().unwrap() == SweepStep::Removed {}
             }
             Step::Watch {
@@ -228,11 +236,11 @@ impl Model {
                 start,
             } => {
                 let node = self.node(feed);
-                // A start revision of 0 means "from now on", so an explicit one must be at least 1.
+                // An explicit start revision must be at least 1, to differ from `FROM_NOW_ON`.
                 spec.start_revision =
-                    start.map_or(0, |start| (node.hub.published() + start).max(1));
+                    start.map_or(FROM_NOW_ON, |start| (node.hub.published() + start).max(1));
                 let received_revision = match spec.start_revision {
-                    0 => node.store.revision(),
+                    FROM_NOW_ON => node.store.revision(),
                     start => start - 1,
                 };
                 self.add_watch(
@@ -243,19 +251,19 @@ impl Model {
                     },
                 );
             }
-            Step::Move(index, feed) => {
-                if let Some(mut state) = self.cancel(index) {
+            Step::Move { watch, to_feed } => {
+                if let Some(mut state) = self.cancel(watch) {
                     state.spec.start_revision = state.received_revision + 1;
-                    self.add_watch(feed, state);
+                    self.add_watch(to_feed, state);
                 }
             }
-            Step::Cancel(index) => drop(self.cancel(index)),
-            Step::Read(feed, times) => {
+            Step::Cancel { watch } => drop(self.cancel(watch)),
+            Step::Read { feed, times } => {
                 for _ in 0..times {
                     self.read(feed);
                 }
             }
-            Step::Drop(feed) => {
+            Step::DropFeed { feed } => {
                 self.feeds[feed] = self.node(feed).hub.feed().unwrap();
                 self.watches.retain(|(owner, _), _| *owner != feed);
             }
@@ -271,16 +279,20 @@ impl Model {
     /// Removes the watch that `index` selects, and returns it. `None` if there are no watches.
     fn cancel(&mut self, index: prop::sample::Index) -> Option<WatchState> {
         let keys: Vec<_> = self.watches.keys().copied().collect();
-        let (feed, key) = *keys.get(index.index(keys.len().max(1)))?;
+        if keys.is_empty() {
+            return None;
+        }
+        let (feed, key) = *index.get(&keys);
         self.feeds[feed].remove(key);
         self.watches.remove(&(feed, key))
     }
 
     /// Reads the notifications that a feed has now; returns false if there are none.
     fn read(&mut self, feed: usize) -> bool {
-        let notification = tokio::task::unconstrained(self.feeds[feed].next()).now_or_never();
-        let is_notified = notification.is_some();
-        for notification in notification.into_iter().flat_map(Result::unwrap) {
+        // `unconstrained` keeps tokio's scheduling budget from hiding notifications that are ready.
+        let batch = tokio::task::unconstrained(self.feeds[feed].next()).now_or_never();
+        let is_notified = batch.is_some();
+        for notification in batch.into_iter().flat_map(Result::unwrap) {
             self.check_notification(feed, notification);
         }
 
@@ -323,7 +335,7 @@ impl Model {
             Notification::Events {
                 watch,
                 events,
-                through,
+                through: up_to_revision,
                 ..
             } => {
                 let state = &self.watches[&(feed, watch)];
@@ -333,7 +345,7 @@ impl Model {
                     .collect();
                 assert_eq!(
                     delivered,
-                    self.expected_events(&state.spec, state.received_revision + 1..=through)
+                    self.expected_events(&state.spec, state.received_revision + 1..=up_to_revision)
                 );
 
                 if state.spec.previous {
@@ -344,7 +356,7 @@ impl Model {
                 self.watches
                     .get_mut(&(feed, watch))
                     .unwrap()
-                    .received_revision = through;
+                    .received_revision = up_to_revision;
             }
             Notification::Compacted {
                 watch, compacted, ..
@@ -392,6 +404,7 @@ impl Model {
             );
         }
 
+        // No watch is still catching up, no event is queued, and the hubs know all watches.
         let mut watches = 0;
         for node in &self.nodes {
             let stats = node.hub.stats();
@@ -400,6 +413,7 @@ impl Model {
         }
         assert_eq!(watches, self.watches.len());
 
+        // Dropping the feeds removes their watches from the hubs.
         self.feeds.clear();
         for node in &self.nodes {
             let stats = node.hub.stats();
@@ -410,28 +424,30 @@ impl Model {
 
 impl Node {
     fn apply_entries(&mut self, log: &[kv_store::Entry], entries: usize) {
-        let end = log.len().min(self.applied + entries);
-        let entries = &log[self.applied..end];
+        let end = log.len().min(self.applied_entries + entries);
+        let entries = &log[self.applied_entries..end];
         if !entries.is_empty() {
             let applied = self.store.apply(entries, NO_RAFT_STATE).unwrap();
             self.hub.publish(&applied.records);
-            self.applied = end;
+            self.applied_entries = end;
         }
     }
 
-    fn install_snapshot(&mut self, source: &Store, applied: usize) {
-        if self.applied == applied {
+    fn install_snapshot(&mut self, source: &Store, source_entries: usize) {
+        if self.applied_entries == source_entries {
             return;
         }
 
         let snapshot = source.snapshot().unwrap();
         let mut install = self.store.begin_install(snapshot.header().clone()).unwrap();
-        for chunk in snapshot.chunks(1 << 20) {
+        let chunk_bytes = 1 << 20;
+        for chunk in snapshot.chunks(chunk_bytes) {
             install.push(&chunk.unwrap()).unwrap();
         }
         self.store.install(install.finish().unwrap()).unwrap();
 
+        // Tell the hub that the store has reached this revision without publishing its events.
         self.hub.replaced(self.store.revision());
-        self.applied = applied;
+        self.applied_entries = source_entries;
     }
 }
