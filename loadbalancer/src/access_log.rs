@@ -29,7 +29,7 @@ pub enum Format {
 }
 
 /// The last backend that got the request, and the number of failed attempts before it. Stored in
-/// the extensions of a response, which is the balancer's own if that backend failed as well.
+/// the extensions of the response, even if all attempts failed and the balancer generated it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LastAttempt {
     /// The backend.
@@ -67,7 +67,7 @@ impl AccessLog {
 
 // Release 0.1.1 implements `Drop`, and programs can depend on that.
 impl Drop for AccessLog {
-    /// Dropping `lines` writes those that are waiting.
+    /// Does nothing: the `LineLog` writes its queued lines when it is dropped.
     fn drop(&mut self) {}
 }
 
@@ -115,6 +115,7 @@ impl PendingLine {
             method: request.method().to_string(),
             path: target.map_or("/", |target| target.as_str()).to_owned(),
             protocol: format!("{:?}", request.version()),
+            // Replaced by the actual status once there is a response.
             status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
             duration_ms: 0.0,
@@ -140,7 +141,7 @@ impl PendingLine {
         response: Response<B>,
     ) -> Response<LoggedBody<B>> {
         self.entry.status = response.status().as_u16();
-        // The body of such a response is never polled.
+        // An empty body, or one in response to HEAD, is never polled, so it is complete already.
         self.entry.complete =
             self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
         if let Some(last_attempt) = response.extensions().get::<LastAttempt>() {
@@ -203,6 +204,7 @@ fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
+            // Quotes, backslashes, control characters and non-ASCII bytes.
             b'"' | b'\\' | 0..=31 | 127.. => out.push_str(&format!("\\x{byte:02X}")),
             _ => out.push(char::from(byte)),
         }

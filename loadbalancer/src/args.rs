@@ -216,7 +216,7 @@ fn parse_web_seed(text: &str) -> Result<Seed, AddressError> {
     Seed::parse(text, WEB_PORT)
 }
 
-/// Longer times are probably a mistake.
+/// The longest duration that a flag accepts. A longer one is probably a mistake.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Parses times such as `500ms`, `2s` or `1.5m`. Rejects zero and times above [`DURATION_MAX`].

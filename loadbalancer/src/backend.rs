@@ -80,8 +80,8 @@ pub(crate) struct LastCheck {
     pub term_id: Option<u64>,
 }
 
-/// The evidence against a backend. If none is usable, the least suspect ones get the requests:
-/// checks that fail everywhere must not hide that one instance is frozen.
+/// The evidence that a backend is broken. If no backend is usable, the least suspect ones get the
+/// requests. This avoids a frozen instance even while the checks of all instances fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
     /// No evidence against the backend, except possibly the status of its health checks.
@@ -92,8 +92,12 @@ pub(crate) enum Suspicion {
     Failing,
 }
 
+/// `usable_at_ms` of a backend that is up.
+const USABLE_NOW: u64 = 0;
 /// `usable_at_ms` of a backend that is unusable for an indefinite time.
 const NEVER: u64 = u64::MAX;
+/// The result of a health update that has no change of state to report.
+const STATE_UNCHANGED: bool = false;
 
 /// One backend.
 #[derive(Debug)]
@@ -119,30 +123,29 @@ pub(crate) struct Backend {
     in_flight: AtomicUsize,
     health: Mutex<Health>,
     last_check: Mutex<Option<LastCheck>>,
-    /// When it becomes usable, in milliseconds after `epoch`; 0 if it is usable now.
+    /// When it becomes usable, in milliseconds after `discovered_at`.
     usable_at_ms: AtomicU64,
     /// Whether there is a failure or ejection that a success should clear.
-    has_failed: AtomicBool,
+    has_recent_failure: AtomicBool,
     /// Whether its last check timed out.
     is_unresponsive: AtomicBool,
     /// What the last successful check declared, see [`Backend::is_concurrent`].
     is_concurrent: AtomicBool,
     /// Notified at each check that times out while it is down.
-    frozen: Arc<Notify>,
-    /// Like `frozen`, once it has been so for [`DEFAULT_HOLD`].
-    frozen_beyond_grace: Arc<Notify>,
+    frozen_notify: Arc<Notify>,
+    /// Notified at each such check once it has been frozen for [`DEFAULT_HOLD`].
+    frozen_beyond_grace_notify: Arc<Notify>,
     /// `None` while it is not frozen.
     frozen_since: Mutex<Option<tokio::time::Instant>>,
     name: Mutex<Option<String>>,
-    announcement: Mutex<Option<bytes::Bytes>>,
+    announcement_key: Mutex<Option<bytes::Bytes>>,
     /// 0 until a node has reported it.
     member_id: AtomicU64,
     /// 0 until a node has reported it.
     cluster_id: AtomicU64,
     /// The ids in the member list that it reported when it was last healthy.
     pub members: Mutex<Vec<u64>>,
-    /// When the backend was discovered.
-    epoch: Instant,
+    discovered_at: Instant,
     /// How to connect to it.
     pub dial: Dialer,
 }
@@ -170,18 +173,18 @@ impl Backend {
             health: Mutex::new(Health::new(thresholds, now)),
             last_check: Mutex::new(None),
             usable_at_ms: AtomicU64::new(NEVER),
-            has_failed: AtomicBool::new(false),
+            has_recent_failure: AtomicBool::new(false),
             is_unresponsive: AtomicBool::new(false),
             is_concurrent: AtomicBool::new(false),
-            frozen: Arc::default(),
-            frozen_beyond_grace: Arc::default(),
+            frozen_notify: Arc::default(),
+            frozen_beyond_grace_notify: Arc::default(),
             frozen_since: Mutex::new(None),
             name: Mutex::new(None),
-            announcement: Mutex::new(None),
+            announcement_key: Mutex::new(None),
             member_id: AtomicU64::new(0),
             cluster_id: AtomicU64::new(0),
             members: Mutex::default(),
-            epoch: now,
+            discovered_at: now,
             dial,
         })
     }
@@ -190,16 +193,16 @@ impl Backend {
     #[must_use]
     pub(crate) fn is_usable(&self) -> bool {
         match self.usable_at_ms.load(Relaxed) {
-            0 => true,
+            USABLE_NOW => true,
             NEVER => false,
-            usable_at_ms => self.epoch.elapsed().as_millis() >= u128::from(usable_at_ms),
+            usable_at_ms => self.discovered_at.elapsed().as_millis() >= u128::from(usable_at_ms),
         }
     }
 
     /// Whether it is up, and takes any number of requests up to its limit. This is false in every
     /// other state, not only during an ejection.
     fn is_circuit_closed(&self) -> bool {
-        self.usable_at_ms.load(Relaxed) == 0
+        self.usable_at_ms.load(Relaxed) == USABLE_NOW
     }
 
     /// Whether a usable backend takes a request now. In a half open circuit, only one request at a
@@ -213,7 +216,7 @@ impl Backend {
         let mut is_admitted = false;
         self.update_health(|health, now| {
             is_admitted = health.try_pass_circuit(now);
-            false
+            STATE_UNCHANGED
         });
         is_admitted
     }
@@ -222,13 +225,15 @@ impl Backend {
     /// belongs to another cluster.
     #[must_use]
     pub(crate) fn is_excluded(&self) -> bool {
-        matches!(self.state().0, State::Draining | State::WrongCluster)
+        let (state, _since) = self.state();
+        matches!(state, State::Draining | State::WrongCluster)
     }
 
     /// Whether it can be tried if no backend is usable.
     #[must_use]
     pub(crate) fn is_last_resort(&self) -> bool {
-        self.health.lock().is_last_resort(self.kind == Kind::Web)
+        let is_service = self.kind == Kind::Web;
+        self.health.lock().is_last_resort(is_service)
     }
 
     /// The evidence against using it as a last resort.
@@ -249,20 +254,20 @@ impl Backend {
     }
 
     /// Whether it answers health checks during slow requests. Only then do missed checks show that
-    /// it is frozen. A server with one worker may just be busy, and moving its request would block
-    /// the next one too.
+    /// it is frozen. A server with one worker may just be busy, and retrying its slow request
+    /// elsewhere would block another server too.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.kind == Kind::Node || self.is_concurrent.load(Relaxed)
     }
 
     /// Resolves once it is down and does not answer checks at all.
     pub(crate) fn wait_until_frozen(&self) -> OwnedNotified {
-        Arc::clone(&self.frozen).notified_owned()
+        Arc::clone(&self.frozen_notify).notified_owned()
     }
 
     /// Resolves once it has been frozen for [`DEFAULT_HOLD`].
     pub(crate) fn wait_until_frozen_beyond_grace(&self) -> OwnedNotified {
-        Arc::clone(&self.frozen_beyond_grace).notified_owned()
+        Arc::clone(&self.frozen_beyond_grace_notify).notified_owned()
     }
 
     fn notify_if_frozen(&self) {
@@ -273,10 +278,10 @@ impl Backend {
             return;
         }
 
-        self.frozen.notify_waiters();
+        self.frozen_notify.notify_waiters();
         let since = frozen_since.get_or_insert_with(tokio::time::Instant::now);
         if since.elapsed() >= DEFAULT_HOLD {
-            self.frozen_beyond_grace.notify_waiters();
+            self.frozen_beyond_grace_notify.notify_waiters();
         }
     }
 
@@ -293,11 +298,11 @@ impl Backend {
     /// The key in the store with which a service announces it. `None` if it was found in another
     /// way.
     pub(crate) fn announcement(&self) -> Option<bytes::Bytes> {
-        self.announcement.lock().clone()
+        self.announcement_key.lock().clone()
     }
 
     pub(crate) fn set_announcement(&self, key: Option<bytes::Bytes>) {
-        *self.announcement.lock() = key;
+        *self.announcement_key.lock() = key;
     }
 
     /// The backend's state, and when it entered that state.
@@ -376,7 +381,8 @@ impl Backend {
         let changed = self.update_health(|health, now| health.record_check(passed, now));
         self.notify_if_frozen();
         if changed {
-            let state = self.state().0.as_str();
+            let (state, _since) = self.state();
+            let state = state.as_str();
             tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = summary, "state changed");
         }
         changed
@@ -384,8 +390,8 @@ impl Backend {
 
     /// Records that it answered a request.
     pub(crate) fn record_success(&self) {
-        if self.has_failed.load(Relaxed) {
-            self.has_failed.store(false, Relaxed);
+        if self.has_recent_failure.load(Relaxed) {
+            self.has_recent_failure.store(false, Relaxed);
             self.update_health(Health::record_success);
         }
     }
@@ -400,9 +406,9 @@ impl Backend {
         self.count_error();
         let changed = self.update_health(|health, now| health.record_failure(failure, now));
         // Set the flag last: otherwise a response that arrives in between could clear it.
-        self.has_failed.store(true, Relaxed);
+        self.has_recent_failure.store(true, Relaxed);
 
-        if changed && self.state().0 == State::Ejected {
+        if changed && matches!(self.state(), (State::Ejected, _)) {
             self.counters.ejections.fetch_add(1, Relaxed);
             tracing::warn!(backend = %self.addr, kind = self.kind.as_str(), why = %cause, "ejected");
         }
@@ -421,10 +427,13 @@ impl Backend {
         let mut health = self.health.lock();
         let changed = update(&mut health, now);
 
-        let usable_at_ms = match health.state(now).0 {
-            State::Up => 0,
+        let (state, _since) = health.state(now);
+        let usable_at_ms = match state {
+            State::Up => USABLE_NOW,
             State::Ejected | State::HalfOpen => health.next_admission_at().map_or(NEVER, |until| {
-                let ms = until.saturating_duration_since(self.epoch).as_millis();
+                let ms = until
+                    .saturating_duration_since(self.discovered_at)
+                    .as_millis();
                 // Rounded up, so that it is never used before the ejection ends.
                 u64::try_from(ms).map_or(NEVER, |ms| ms.saturating_add(1))
             }),
@@ -458,7 +467,7 @@ impl Drop for BackendLease {
         if !self.backend.is_circuit_closed() {
             self.backend.update_health(|health, _| {
                 health.record_request_end();
-                false
+                STATE_UNCHANGED
             });
         }
     }

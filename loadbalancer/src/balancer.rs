@@ -31,11 +31,13 @@ use crate::tasks::DiscoveryTasks;
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const RESERVED_FILES: usize = 32;
-/// The least time for calls to the store on shutdown, even if web requests have used up the drain
+/// The minimum time for calls to the store on shutdown, even if web requests have used up the drain
 /// timeout.
 const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
 /// How much of a request body a client can send before the balancer has forwarded it.
-const WINDOW_BYTES: u32 = 64 << 10;
+const REQUEST_WINDOW_BYTES: u32 = 64 << 10;
+/// The listeners for redirects and stats serve only plain HTTP.
+const NO_TLS: Option<ServerTls> = None;
 
 /// Errors on startup.
 #[derive(Debug, thiserror::Error)]
@@ -89,8 +91,8 @@ pub struct Balancer {
     /// Makes `/readyz` fail.
     draining: CancellationToken,
     drain_timeout: Duration,
-    nodes: Option<ProxyListener>,
-    web: Option<ProxyListener>,
+    node_listener: Option<ProxyListener>,
+    web_listener: Option<ProxyListener>,
     /// Stops discovery, health checks and the stats listener, after the clients have disconnected.
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -168,33 +170,34 @@ impl Settings {
     pub async fn start(self, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
         let bound = bind_listeners(&self)?;
 
-        let budget = FileBudget {
+        let file_budget = FileBudget {
             connections_max: self.listener.connections_max,
-            // Each listener has this limit, and each client of a proxy can need a connection to a
-            // backend.
+            // The limit applies to each listener separately, so every permitted connection needs
+            // one file per listener. Each pool adds another file for the connection to a backend.
             per_connection: bound.addrs.len() + bound.pools.len(),
             reserved: RESERVED_FILES,
         };
-        let connections_max = budget.connection_limit(kv_serve::raise_open_files());
+        let open_files_max = kv_serve::raise_open_files();
+        let connections_max = file_budget.connection_limit(open_files_max);
 
         let draining = CancellationToken::new();
         let stop = CancellationToken::new();
-        let background = DiscoveryTasks::new(self, bound.addrs, resolver);
-        let new_port = |tls| port_config(&background.settings, tls, connections_max);
+        let background_tasks = DiscoveryTasks::new(self, bound.addrs, resolver);
+        let new_port = |tls| port_config(&background_tasks.settings, tls, connections_max);
 
-        let mut nodes = None;
-        let mut web = None;
-        let mut pools = Vec::new();
+        let mut node_listener = None;
+        let mut web_listener = None;
+        let mut monitored_listeners = Vec::new();
         let health = Arc::new(ServiceHealth::default());
         for bound_pool in bound.pools {
             let BoundPool { kind, listen, .. } = bound_pool;
             let port = new_port(bound_pool.config.tls.clone());
             let (proxy_listener, monitored) =
-                start_pool(bound_pool, port, &background, &health, &stop);
-            pools.push(monitored);
+                start_pool(bound_pool, port, &background_tasks, &health, &stop);
+            monitored_listeners.push(monitored);
             match kind {
-                Kind::Node => nodes = Some(proxy_listener),
-                Kind::Web => web = Some(proxy_listener),
+                Kind::Node => node_listener = Some(proxy_listener),
+                Kind::Web => web_listener = Some(proxy_listener),
             }
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
@@ -204,24 +207,29 @@ impl Settings {
         if let Some(redirect) = bound.redirect {
             let port = Port {
                 stop: draining.clone(),
-                ..new_port(None)
+                ..new_port(NO_TLS)
             };
-            spawn_redirect_server(&background.tracker, port, redirect);
+            spawn_redirect_server(&background_tasks.tracker, port, redirect);
         }
 
-        let published = PublishedPorts {
-            console: background.settings.console_port,
-            site: background.settings.site_port,
+        let published_ports = PublishedPorts {
+            console: background_tasks.settings.console_port,
+            site: background_tasks.settings.site_port,
         };
-        let certificates = Certificates::monitor(&background.settings);
-        let stats = Arc::new(Stats::new(pools, draining.clone(), published, certificates));
+        let certificates = Certificates::monitor(&background_tasks.settings);
+        let stats = Arc::new(Stats::new(
+            monitored_listeners,
+            draining.clone(),
+            published_ports,
+            certificates,
+        ));
         let port = Port {
             stop: stop.clone(),
             drain_timeout: Duration::ZERO,
-            ..new_port(None)
+            ..new_port(NO_TLS)
         };
         spawn_stats_server(
-            &background.tracker,
+            &background_tasks.tracker,
             port,
             bound.stats_listener,
             Arc::clone(&stats),
@@ -232,11 +240,11 @@ impl Settings {
             stats,
             stats_addr: bound.stats_addr,
             draining,
-            drain_timeout: background.settings.drain_timeout,
-            nodes,
-            web,
+            drain_timeout: background_tasks.settings.drain_timeout,
+            node_listener,
+            web_listener,
             stop,
-            tasks: background.tracker,
+            tasks: background_tasks.tracker,
         })
     }
 }
@@ -245,7 +253,7 @@ impl Settings {
 fn start_pool(
     bound: BoundPool,
     mut port: Port,
-    background: &DiscoveryTasks,
+    background_tasks: &DiscoveryTasks,
     health: &Arc<ServiceHealth>,
     stop: &CancellationToken,
 ) -> (ProxyListener, MonitoredListener) {
@@ -257,17 +265,18 @@ fn start_pool(
     } = bound;
     let is_secure = config.tls.is_some();
     if let (Kind::Web, Some(tls)) = (kind, config.tls.clone()) {
-        // The proxy redirects browsers that use plain HTTP.
+        // Accept plain HTTP as well as TLS, so that the proxy can redirect browsers to HTTPS.
         port.security = Security::Either(tls);
     }
 
     let pool = Arc::new(Pool::for_listener(kind, port.clients.clone()));
+    // The default pool gets the requests that match no other route.
     let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
     let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
     if kind == Kind::Web {
         health.set_listener(&pool, &routes);
     }
-    background.start(config, &pool, &routes, stop);
+    background_tasks.start(config, &pool, &routes, stop);
     let monitored = MonitoredListener {
         pool: Arc::clone(&pool),
         listen,
@@ -278,12 +287,12 @@ fn start_pool(
     let proxy = Proxy::new(
         kind,
         routes,
-        background.settings.access_log.clone(),
+        background_tasks.settings.access_log.clone(),
         is_secure,
     )
-    .with_cache(background.settings.has_cache)
+    .with_cache(background_tasks.settings.has_cache)
     .with_service_health(health)
-    .with_trusted_proxies(background.settings.trusted_proxies.clone());
+    .with_trusted_proxies(background_tasks.settings.trusted_proxies.clone());
     (ProxyListener::start(port, listener, proxy, pool), monitored)
 }
 
@@ -341,11 +350,11 @@ impl Balancer {
         // Web apps may reach the store through this balancer, so its port stays open until they
         // have responded.
         let mut finished = true;
-        if let Some(web) = self.web {
-            finished &= web.drain(deadline).await;
+        if let Some(web_listener) = self.web_listener {
+            finished &= web_listener.drain(deadline).await;
         }
-        if let Some(nodes) = self.nodes {
-            finished &= nodes
+        if let Some(node_listener) = self.node_listener {
+            finished &= node_listener
                 .drain(deadline.max(Instant::now() + STORE_DRAIN_MIN))
                 .await;
         }
@@ -367,7 +376,7 @@ fn port_config(settings: &Settings, tls: Option<ServerTls>, connections_max: usi
             first: settings.listener.first_timeout,
             ..Timing::default()
         },
-        window_bytes: WINDOW_BYTES,
+        window_bytes: REQUEST_WINDOW_BYTES,
         stop: CancellationToken::new(),
         drain_timeout: settings.drain_timeout,
     }

@@ -13,7 +13,7 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 
-use crate::backend::{BackendLease, Kind};
+use crate::backend::{Backend, BackendLease, Kind};
 use crate::grpc_status::broken_stream_trailers;
 use crate::replay::{BoxError, ReplayBuffer, UploadProgress};
 use crate::shares::ShareGuard;
@@ -78,12 +78,13 @@ impl Body for ProxyBody {
 /// Where the body of a backend's response comes from.
 #[derive(Debug)]
 pub(crate) enum BodySource {
-    /// With its connection, which is `None` only after `drop` has taken it for reuse.
+    /// An HTTP/1.1 body and its connection, which is `None` only after `drop` has taken it for
+    /// reuse.
     Http1(Incoming, Option<Http1Connection>),
-    /// With the `Content-Length` of the response, if it has one.
+    /// An HTTP/2 body, and the `Content-Length` of the response if it has one.
     Http2(Http2Body, Option<u64>),
-    /// If the connection breaks, the client still gets a status: unavailable, with an unknown
-    /// outcome.
+    /// The body of a gRPC response. If the connection breaks, the client still gets a status:
+    /// unavailable, with an unknown outcome.
     Grpc(Http2Body),
     /// The service has cancelled the call without a response, as it does at the deadline.
     Cancelled,
@@ -95,17 +96,25 @@ pub(crate) struct BackendBody {
     source: BodySource,
     /// The body of the request, which may still be arriving.
     request: ReplayBuffer,
-    /// The request's slot at its backend, and its count against the limit of its client. Held until
-    /// both the request and the response have ended.
-    in_flight: Option<(BackendLease, Option<ShareGuard>)>,
+    /// Held until both the request and the response have ended.
+    in_flight: Option<InFlightGuards>,
     /// The bytes that are still to come, if that is known.
     remaining_bytes: Option<u64>,
     /// Whether the source has yielded its trailers or its end. `lines` may still have data.
-    ended: bool,
+    source_ended: bool,
     /// Set for a stream from etcd's JSON gateway, which is passed on in whole lines.
     lines: Option<LineBuffer>,
     /// `None` if the response is not a stream, or has already been interrupted.
     interruption: Option<Interruption>,
+}
+
+/// Counts a request against the limits on requests in flight, until it is dropped.
+#[derive(Debug)]
+struct InFlightGuards {
+    /// For the limit of the backend.
+    backend_lease: BackendLease,
+    /// For the limit of the client.
+    _client_share: Option<ShareGuard>,
 }
 
 /// Resolves when a stream must end, so that its client can continue elsewhere.
@@ -118,15 +127,14 @@ impl std::fmt::Debug for Interruption {
 }
 
 impl BackendBody {
-    /// The body of a response whose head has been read. `is_gateway` tells whether it comes from
-    /// etcd's JSON gateway.
+    /// The body of a response whose head has been read.
     #[must_use]
     pub(crate) fn new(
         source: BodySource,
         request: ReplayBuffer,
-        lease: BackendLease,
-        share: Option<ShareGuard>,
-        is_gateway: bool,
+        backend_lease: BackendLease,
+        client_share: Option<ShareGuard>,
+        is_from_json_gateway: bool,
     ) -> Self {
         let remaining_bytes = match &source {
             BodySource::Http1(body, _) => body.size_hint().exact(),
@@ -135,13 +143,18 @@ impl BackendBody {
             BodySource::Grpc(_) | BodySource::Cancelled => None,
         };
 
+        let is_gateway_stream = is_from_json_gateway && remaining_bytes.is_none();
+
         BackendBody {
             source,
             request,
-            in_flight: Some((lease, share)),
+            in_flight: Some(InFlightGuards {
+                backend_lease,
+                _client_share: client_share,
+            }),
             remaining_bytes,
-            ended: false,
-            lines: (is_gateway && remaining_bytes.is_none()).then(LineBuffer::default),
+            source_ended: false,
+            lines: is_gateway_stream.then(LineBuffer::default),
             interruption: None,
         }
     }
@@ -156,8 +169,8 @@ impl BackendBody {
         self
     }
 
-    /// Passes on what has arrived before it looks at the interruption, so that a complete response
-    /// stays complete.
+    /// Polls the source, and checks for the interruption only if no frame is ready. A response that
+    /// has arrived in full is therefore never cut short.
     fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let polled = self.poll_source(cx);
         let (Poll::Pending, Some(interruption)) = (&polled, &mut self.interruption) else {
@@ -172,24 +185,26 @@ impl BackendBody {
         }))
     }
 
+    /// Returns the next frame for the client. With a line buffer, data is held back until its line
+    /// is complete.
     fn poll(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
             if let Some(line) = self
                 .lines
                 .as_mut()
-                .and_then(|lines| lines.next_line(self.ended))
+                .and_then(|lines| lines.next_line(self.source_ended))
             {
                 return Poll::Ready(Some(Ok(Frame::data(line))));
             }
-            if self.ended {
+            if self.source_ended {
                 return Poll::Ready(None);
             }
 
             let Some(frame) = ready!(self.poll_until_interrupted(cx)?) else {
-                self.ended = true;
+                self.source_ended = true;
                 continue;
             };
-            self.ended = frame.is_trailers();
+            self.source_ended = frame.is_trailers();
 
             match (frame.data_ref(), &mut self.lines) {
                 (Some(data), Some(lines)) => lines.push(data),
@@ -220,7 +235,8 @@ impl BackendBody {
         }
     }
 
-    /// How a response ends whose HTTP/2 stream has failed.
+    /// Converts the failure of an HTTP/2 stream into the trailers or the error that the client
+    /// gets.
     fn handle_stream_error(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
         // A reset counts against the backend only if its code is `INTERNAL_ERROR`. Clients can
         // cause other resets: with a deadline, or by not reading a response whose memory a node
@@ -229,7 +245,7 @@ impl BackendBody {
             self.count_error();
         }
 
-        match (&self.source, self.lease().backend().kind) {
+        match (&self.source, self.backend().kind) {
             (BodySource::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
             (BodySource::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => {
                 Err(cancel_error())
@@ -252,23 +268,23 @@ impl BackendBody {
     /// check shows that.
     fn count_error(&self) {
         if self.request.progress() != UploadProgress::Aborted {
-            self.lease().backend().count_error();
+            self.backend().count_error();
         }
     }
 
-    fn lease(&self) -> &BackendLease {
-        let (lease, _) = self
+    fn backend(&self) -> &Backend {
+        let guards = self
             .in_flight
             .as_ref()
             .expect("the body has not been dropped");
-        lease
+        guards.backend_lease.backend()
     }
 
     fn is_end_stream(&self) -> bool {
-        let has_ended = match &self.source {
+        let source_reports_end = match &self.source {
             BodySource::Http1(body, _) => body.is_end_stream(),
-            // HTTP/1.1 has no trailers after a body with a length, so hyper does not wait for the
-            // end of the stream.
+            // An HTTP/1.1 client gets no trailers after a body with a length, so hyper stops
+            // polling after the last byte, and does not wait for the backend to end its stream.
             BodySource::Http2(..)
                 if self.remaining_bytes == Some(0) && !self.request.is_http2() =>
             {
@@ -278,11 +294,11 @@ impl BackendBody {
             BodySource::Cancelled => false,
         };
 
-        (self.ended || has_ended)
-            && self
-                .lines
-                .as_ref()
-                .is_none_or(|lines| lines.text.is_empty())
+        let has_buffered_text = self
+            .lines
+            .as_ref()
+            .is_some_and(|lines| !lines.text.is_empty());
+        (self.source_ended || source_reports_end) && !has_buffered_text
     }
 }
 
@@ -320,7 +336,7 @@ const BUFFERED_BYTES_MAX: usize = 128 << 20;
 static BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Joins the parts of a stream of JSON messages into lines. Clients of etcd's gateway, such as
-/// OpenStack's etcd3gw, take a chunk for a message.
+/// OpenStack's etcd3gw, expect each HTTP chunk to be one complete message.
 #[derive(Debug, Default)]
 struct LineBuffer {
     text: BytesMut,
@@ -341,7 +357,7 @@ impl LineBuffer {
         // The count includes the line that is returned now. That line stays in memory until the
         // client has read most of it, and only then is this function called again.
         self.set_accounted_bytes(self.text.len());
-        let is_full =
+        let is_over_limit =
             self.text.len() > LINE_BYTES_MAX || BUFFERED_BYTES.load(Relaxed) > BUFFERED_BYTES_MAX;
 
         let newline = self.text[self.searched_bytes..]
@@ -349,7 +365,7 @@ impl LineBuffer {
             .position(|byte| *byte == b'\n');
         let length = match newline {
             Some(offset) => self.searched_bytes + offset + 1,
-            None if has_ended || is_full => self.text.len(),
+            None if has_ended || is_over_limit => self.text.len(),
             None => {
                 self.searched_bytes = self.text.len();
                 return None;
@@ -362,7 +378,8 @@ impl LineBuffer {
 
     fn set_accounted_bytes(&mut self, bytes: usize) {
         BUFFERED_BYTES.fetch_add(bytes, Relaxed);
-        BUFFERED_BYTES.fetch_sub(std::mem::replace(&mut self.accounted_bytes, bytes), Relaxed);
+        BUFFERED_BYTES.fetch_sub(self.accounted_bytes, Relaxed);
+        self.accounted_bytes = bytes;
     }
 }
 
@@ -381,11 +398,13 @@ mod tests {
         let mut lines = LineBuffer::default();
         let mut output = Vec::new();
 
+        let has_ended = false;
         for part in ["{1", "}\n{2}\n{", "3", "}\n", "rest"] {
             lines.push(part.as_bytes());
-            output.extend(std::iter::from_fn(|| lines.next_line(false)));
+            output.extend(std::iter::from_fn(|| lines.next_line(has_ended)));
         }
-        output.extend(std::iter::from_fn(|| lines.next_line(true)));
+        let has_ended = true;
+        output.extend(std::iter::from_fn(|| lines.next_line(has_ended)));
 
         assert_eq!(output, ["{1}\n", "{2}\n", "{3}\n", "rest"]);
     }

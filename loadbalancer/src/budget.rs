@@ -3,11 +3,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Requests for which one retry is allowed.
+/// One retry is allowed per this many requests.
 const REQUESTS_PER_RETRY: u64 = 5;
-/// Retries that can be saved up. A backend that dies can have as many requests in flight, and each
-/// of them needs one.
+/// The largest burst of retries. A backend that dies can have this many requests in flight, and
+/// each of them needs a retry.
 const SAVED_MAX: u64 = 4096;
+const TOKENS_MAX: u64 = SAVED_MAX * REQUESTS_PER_RETRY;
 
 /// Allows a retry for every few requests.
 #[derive(Debug)]
@@ -19,7 +20,7 @@ pub(crate) struct RetryBudget {
 impl Default for RetryBudget {
     fn default() -> RetryBudget {
         RetryBudget {
-            tokens: AtomicU64::new(SAVED_MAX * REQUESTS_PER_RETRY),
+            tokens: AtomicU64::new(TOKENS_MAX),
         }
     }
 }
@@ -28,12 +29,12 @@ impl RetryBudget {
     /// Records a request.
     pub(crate) fn deposit(&self) {
         // Requests that arrive together may exceed the limit a little.
-        if self.tokens.load(Relaxed) < SAVED_MAX * REQUESTS_PER_RETRY {
+        if self.tokens.load(Relaxed) < TOKENS_MAX {
             self.tokens.fetch_add(1, Relaxed);
         }
     }
 
-    /// Whether a request may be retried.
+    /// Takes the tokens for one retry. Returns `false` if there are too few.
     pub(crate) fn try_withdraw(&self) -> bool {
         self.tokens
             .fetch_update(Relaxed, Relaxed, |tokens| {

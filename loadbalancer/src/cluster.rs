@@ -7,10 +7,11 @@
 //! seed nor a node that is up. A node's cluster id is compared before its first successful health
 //! check counts, so nodes of other clusters never get a request.
 //!
-//! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with
-//! empty disks, they form a second one with the same id. Nodes that have no member in common with
-//! the chosen cluster are therefore excluded too, until none of its nodes responds. Nodes that have
-//! served beside it stay excluded even then, see [`crate::terms`].
+//! A cluster id can be derived from the nodes' flags. If a cluster has moved and its old machines
+//! start with empty disks, they form a second one with the same id. Nodes that have no member in
+//! common with the chosen cluster are therefore excluded too, until none of its nodes responds.
+//! Nodes that have served at the same time as the chosen cluster stay excluded even then, see
+//! [`crate::terms`].
 //!
 //! A *seed* is a node address from the balancer's configuration. A *copy* is a second cluster with
 //! the same cluster and member IDs, which `TermTracker` recognizes because it serves in another
@@ -35,7 +36,7 @@ struct ClusterChoice {
     is_confirmed: bool,
     /// The member ids that a healthy node of this cluster has last reported.
     members: Vec<u64>,
-    terms: TermTracker,
+    term_tracker: TermTracker,
 }
 
 impl ClusterChoice {
@@ -43,12 +44,11 @@ impl ClusterChoice {
     /// to another cluster stays confirmed.
     fn set_id(&mut self, id: Option<u64>) {
         if self.id != id {
+            self.id = id;
             self.members.clear();
-        }
-        if std::mem::replace(&mut self.id, id) != id
-            && let Some(id) = id
-        {
-            tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
+            if let Some(id) = id {
+                tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
+            }
         }
         self.is_confirmed &= id.is_some();
     }
@@ -56,11 +56,12 @@ impl ClusterChoice {
     /// Whether a node with the chosen cluster id lists one of the known members. `None` if there is
     /// nothing to compare.
     fn shares_member_with(&self, backend: &Backend) -> Option<bool> {
-        let listed = backend.members.lock();
-        if backend.cluster_id() != self.id || listed.is_empty() || self.members.is_empty() {
+        let reported_members = backend.members.lock();
+        if backend.cluster_id() != self.id || reported_members.is_empty() || self.members.is_empty()
+        {
             return None;
         }
-        Some(listed.iter().any(|id| self.members.contains(id)))
+        Some(reported_members.iter().any(|id| self.members.contains(id)))
     }
 
     fn has_other_id(&self, backend: &Backend) -> bool {
@@ -76,7 +77,7 @@ impl ClusterChoice {
     fn excludes(&self, backend: &Backend) -> bool {
         self.has_other_id(backend)
             || self.has_other_members(backend)
-            || self.terms.is_in_other_cluster(backend.addr)
+            || self.term_tracker.is_in_other_cluster(backend.addr)
     }
 
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
@@ -84,20 +85,20 @@ impl ClusterChoice {
         &mut self,
         mut backends: impl Iterator<Item = &'a Backend> + Clone,
     ) {
-        let has_survivor = backends.clone().any(|backend| {
+        let has_responsive_node = backends.clone().any(|backend| {
             // A node that has not been checked yet may still respond.
             let responds = backend.last_check().is_none_or(|check| check.has_response);
             let is_in_chosen_cluster =
                 self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
             is_in_chosen_cluster && (responds || health_state(backend) != State::Down)
         });
-        if has_survivor {
+        if has_responsive_node {
             return;
         }
 
         let successor = backends.find(|backend| {
             self.has_other_members(backend)
-                && !self.terms.is_in_other_cluster(backend.addr)
+                && !self.term_tracker.is_in_other_cluster(backend.addr)
                 && backend.last_check().is_some_and(|check| check.passed)
         });
         if let Some(successor) = successor {
@@ -140,8 +141,9 @@ impl ClusterSelector {
         // Follow changes of the membership, but only as reported by a node that certainly belongs
         // to the chosen cluster.
         let lists_members = !backend.members.lock().is_empty();
-        let is_doubtful = choice.excludes(backend) || choice.terms.has_conflicting_term(check);
-        if lists_members && choice.id == Some(id) && !is_doubtful {
+        let may_be_other_cluster =
+            choice.excludes(backend) || choice.term_tracker.has_conflicting_term(check);
+        if lists_members && choice.id == Some(id) && !may_be_other_cluster {
             choice.members.clone_from(&backend.members.lock());
         }
 
@@ -153,10 +155,12 @@ impl ClusterSelector {
     pub(crate) fn record_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
         if choice.has_other_id(backend) {
-            choice.terms.remove(backend.addr);
+            choice.term_tracker.remove(backend.addr);
         } else {
             let has_other_members = choice.has_other_members(backend);
-            choice.terms.record(backend.addr, check, has_other_members);
+            choice
+                .term_tracker
+                .record(backend.addr, check, has_other_members);
         }
         let is_new_id = false;
         update_exclusion(backend, &choice, is_new_id)
@@ -167,21 +171,22 @@ impl ClusterSelector {
     pub(crate) fn should_defer_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let choice = self.choice.lock();
         matches!(health_state(backend), State::Unchecked | State::Down)
-            && choice.terms.has_conflicting_term(check)
+            && choice.term_tracker.has_conflicting_term(check)
     }
 
-    /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend
-    /// and whether it comes from a seed.
+    /// Decides again which cluster is served, and excludes the nodes of other clusters. `backends`
+    /// yields each backend and whether it comes from a seed.
     pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) {
         let mut choice = self.choice.lock();
         let seeds = backends.clone().filter(|(_, is_seed)| *is_seed);
-        // The cluster id of each seed, or `None` if it has not reported one.
-        let seeds: Vec<Option<u64>> = seeds.map(|(backend, _)| backend.cluster_id()).collect();
-        let most_common_id = seeds
+        // `None` for a seed that has not reported an id.
+        let seed_cluster_ids: Vec<Option<u64>> =
+            seeds.map(|(backend, _)| backend.cluster_id()).collect();
+        let most_common_id = seed_cluster_ids
             .iter()
             .flatten()
             .copied()
-            .max_by_key(|id| count_seeds(&seeds, *id));
+            .max_by_key(|id| count_seeds(&seed_cluster_ids, *id));
 
         let mut chosen_nodes = backends
             .clone()
@@ -190,13 +195,17 @@ impl ClusterSelector {
             // No seed has reported an id, so the choice lasts while one of its nodes is known.
             (Some(_), None) => chosen_nodes.next().is_some(),
             (Some(id), Some(most_common_id)) if choice.is_confirmed => {
-                // A survivor without a quorum may have the only data, while wiped nodes have formed
-                // an empty cluster.
-                let has_survivor = chosen_nodes.clone().any(|(backend, _)| {
+                // A node of the chosen cluster that responds outweighs a majority of the seeds.
+                // Even without a quorum it may have the only data, while wiped nodes have formed an
+                // empty cluster.
+                let has_responsive_node = chosen_nodes.clone().any(|(backend, _)| {
                     backend.last_check().is_some_and(|check| check.has_response)
                 });
-                let has_majority = count_seeds(&seeds, most_common_id) * 2 > seeds.len();
-                let is_outvoted = count_seeds(&seeds, id) == 0 || (has_majority && !has_survivor);
+                let most_common_has_majority =
+                    count_seeds(&seed_cluster_ids, most_common_id) * 2 > seed_cluster_ids.len();
+                let has_no_seed = count_seeds(&seed_cluster_ids, id) == 0;
+                let is_outvoted = has_no_seed || (most_common_has_majority && !has_responsive_node);
+                // Even an outvoted cluster stays chosen until all of its nodes are down.
                 !is_outvoted
                     || chosen_nodes.any(|(backend, _)| health_state(backend) != State::Down)
             }
@@ -213,7 +222,7 @@ impl ClusterSelector {
             .clone()
             .filter(|(backend, _)| !choice.has_other_id(backend));
         let comparable: Vec<_> = comparable.map(|(backend, _)| backend.addr).collect();
-        choice.terms.retain(&comparable);
+        choice.term_tracker.retain(&comparable);
 
         for (backend, _) in backends {
             let is_new_id = false;
@@ -228,8 +237,11 @@ fn health_state(backend: &Backend) -> State {
 }
 
 /// How many seeds belong to a cluster.
-fn count_seeds(seeds: &[Option<u64>], id: u64) -> usize {
-    seeds.iter().filter(|seed| **seed == Some(id)).count()
+fn count_seeds(seed_cluster_ids: &[Option<u64>], id: u64) -> usize {
+    seed_cluster_ids
+        .iter()
+        .filter(|reported| **reported == Some(id))
+        .count()
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
@@ -247,7 +259,7 @@ fn update_exclusion(backend: &Backend, choice: &ClusterChoice, is_new_id: bool) 
             cluster_id = %format_args!("{:x}", backend.cluster_id().unwrap_or(0)),
             served = %format_args!("{:x}", choice.id.unwrap_or(0)),
             has_other_members = choice.has_other_members(backend),
-            has_other_history = choice.terms.is_in_other_cluster(backend.addr),
+            has_other_history = choice.term_tracker.is_in_other_cluster(backend.addr),
             "the node belongs to another cluster: sending it no requests. To serve that cluster instead, restart the \
              balancer with only its nodes as seeds"
         );

@@ -37,7 +37,7 @@ pub struct PoolConfig {
     pub listen: SocketAddr,
     /// Names and addresses of backends.
     pub seeds: Vec<Seed>,
-    /// The service whose instances are backends too.
+    /// A service whose announced instances are used as backends, in addition to `seeds`.
     pub service: Option<String>,
     /// Whether requests are routed to services by the paths that they announce.
     pub has_routes: bool,
@@ -78,10 +78,11 @@ pub struct Settings {
     pub web: Option<PoolConfig>,
     /// Address of the stats listener.
     pub stats: SocketAddr,
-    /// The port at which browsers reach the listener of the nodes, if it is forwarded from another
-    /// one.
+    /// The port at which browsers reach the nodes' listener, and thus their console, if port
+    /// forwarding makes it differ from the listening port.
     pub console_port: Option<u16>,
-    /// The port at which browsers reach the web listener, if it is forwarded from another one.
+    /// The port at which browsers reach the web listener, if port forwarding makes it differ from
+    /// the listening port.
     pub site_port: Option<u16>,
     /// Redirects clients to HTTPS.
     pub redirect: Option<Redirect>,
@@ -110,6 +111,6 @@ pub struct Settings {
     pub login: Arc<Login>,
     /// Proxies whose headers name the client.
     pub trusted_proxies: Vec<AddressRange>,
-    /// Whether the web listener keeps responses that allow it.
+    /// Whether the web listener caches responses that allow it.
     pub has_cache: bool,
 }

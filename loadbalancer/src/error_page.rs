@@ -5,7 +5,8 @@ use http::StatusCode;
 
 use crate::resend::SavedForm;
 
-/// Allows only the page's own style, and keeps other sites from framing its button.
+/// The `Content-Security-Policy`. It allows only the page's own style, and keeps other sites from
+/// framing its button.
 pub(crate) const SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
@@ -13,7 +14,7 @@ const STYLE: &str = ":root{color-scheme:light dark}\
     body{font:1rem/1.5 system-ui,sans-serif;max-width:36rem;margin:4rem auto;padding:0 1rem}\
     button{font:inherit;padding:.5rem 1rem}";
 
-/// What the page tells the visitor to do.
+/// What the page tells the user to do.
 #[derive(Debug)]
 pub(crate) enum Advice {
     /// The address is wrong.
@@ -28,7 +29,7 @@ pub(crate) enum Advice {
     Resend(SavedForm),
 }
 
-/// Renders the page. `reason` is not escaped.
+/// Renders the page. `reason` is inserted without escaping, so it must be trusted text.
 pub(crate) fn render(status: StatusCode, reason: &'static str, advice: &Advice) -> String {
     let title = match status {
         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => "No response",

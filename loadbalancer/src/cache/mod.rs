@@ -27,26 +27,27 @@ pub(crate) use page::CacheLookup;
 use page::CachedPage;
 pub(crate) use recording::RecordingBody;
 use recording::{BODY_BYTES_MAX, Recording};
-use store::{Address, BYTES_MAX, PageStore, Version};
+use store::{Address, BYTES_MAX, PageStore, WriteNumber};
 
-/// The responses that are kept.
+/// The cache of responses.
 #[derive(Debug)]
 pub(crate) struct Cache {
     store: Arc<PageStore>,
-    /// Bytes that are left for responses that are still arriving.
-    memory: Arc<Semaphore>,
+    /// One permit for each byte that is available to responses that are still arriving.
+    recording_memory: Arc<Semaphore>,
 }
 
-/// A request, and the slot of its response in the cache.
+/// One request's access to the cache. It looks up the page for the request, and later stores the
+/// response or invalidates the page.
 #[derive(Debug)]
 pub(crate) struct CacheSlot<'a> {
     cache: &'a Cache,
     lookup: CacheLookup<'a>,
     address: Address<'a>,
-    /// The cache's count of invalidations when the request began, to detect later ones.
-    version_at_request: Version,
+    /// The latest write to any address when the request began, to detect later ones.
+    last_write_at_request: WriteNumber,
     /// Whether the pages of the address are removed when this is dropped. That includes a write
-    /// whose client has left.
+    /// whose client has disconnected.
     invalidates_on_drop: bool,
     /// Whether there is a fresh page, but the request demands a newer one, as when a user reloads.
     is_reload: bool,
@@ -56,7 +57,7 @@ impl Default for Cache {
     fn default() -> Cache {
         Cache {
             store: Arc::default(),
-            memory: Arc::new(Semaphore::new(BYTES_MAX)),
+            recording_memory: Arc::new(Semaphore::new(BYTES_MAX)),
         }
     }
 }
@@ -91,7 +92,7 @@ impl Cache {
             cache: self,
             lookup,
             address: Address { host, target },
-            version_at_request: self.store.version(),
+            last_write_at_request: self.store.last_write(),
             invalidates_on_drop: is_write,
             is_reload: false,
         })
@@ -118,8 +119,8 @@ impl CacheSlot<'_> {
         response
     }
 
-    /// Passes on the response of the service. It is kept if it allows that, and removes the pages
-    /// that it makes invalid.
+    /// Passes on the response of the service. The response is cached if it allows that, and the
+    /// pages that it makes invalid are removed.
     pub(crate) fn handle_response<B: Body>(
         mut self,
         response: Response<B>,
@@ -142,7 +143,7 @@ impl CacheSlot<'_> {
             return response.map(|body| RecordingBody::new(body, recording));
         } else if self.is_reload && self.lookup.request.method == Method::GET {
             // The reload got a response that cannot be cached. If that shows that the page is gone
-            // or no longer shared, the client must not get the older page again. Statuses such as
+            // or has become private, the client must not get the older page again. Statuses such as
             // 304 and 503 show neither.
             self.invalidates_on_drop = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
         }
@@ -159,15 +160,16 @@ impl CacheSlot<'_> {
         );
     }
 
-    /// Begins to copy a response into the cache. `None` if it must not be kept. A body of unknown
+    /// Begins to copy a response into the cache. `None` if it must not be cached. A body of unknown
     /// length is recorded until it turns out to be too large.
     fn start_recording<B>(&self, response: &Response<B>) -> Option<Recording> {
         let request = self.lookup.request;
         let page = CachedPage::new(self.lookup, response.status(), response.headers())?;
         let length = response.headers().get(CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+        let is_too_large = length.is_some_and(|length| length > BODY_BYTES_MAX);
         if request.method != Method::GET
-            || length > Some(BODY_BYTES_MAX)
+            || is_too_large
             || !rules::is_cacheable_request(&request.headers)
         {
             return None;
@@ -176,11 +178,11 @@ impl CacheSlot<'_> {
         Some(Recording {
             store: Arc::clone(&self.cache.store),
             address: self.address.to_static(),
-            version_at_request: self.version_at_request,
+            last_write_at_request: self.last_write_at_request,
             page,
             body: Vec::new(),
             // The permit starts empty, and grows with the body.
-            memory: Arc::clone(&self.cache.memory)
+            memory_permit: Arc::clone(&self.cache.recording_memory)
                 .try_acquire_many_owned(0)
                 .ok()?,
         })
@@ -189,15 +191,21 @@ impl CacheSlot<'_> {
     /// The address that a link in the response leads to, unless it is on another host (RFC 9111,
     /// 4.4).
     fn resolve_link(&self, link: &HeaderValue) -> Option<Address<'_>> {
+        // The fragment is not part of an address.
         let link = link.to_str().ok()?.split('#').next()?;
         let base_path = self.lookup.request.uri.path();
         let has_scheme = link.split(['/', '?']).next()?.contains(':');
         let uri = match link.as_bytes() {
+            // A host without a scheme. Any scheme will do, because the address does not contain it.
             [b'/', b'/', ..] => format!("http:{link}"),
             [b'/', ..] => link.to_owned(),
             [] | [b'?', ..] => format!("{base_path}{link}"),
             _ if has_scheme => link.to_owned(),
-            _ => format!("{}/{link}", base_path.rsplit_once('/')?.0),
+            // A relative path replaces the last segment of the request's path.
+            _ => {
+                let (directory, _last_segment) = base_path.rsplit_once('/')?;
+                format!("{directory}/{link}")
+            }
         };
         let uri: Uri = uri.parse().ok()?;
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::rules::{self, Freshness};
 use crate::client_info::ClientInfo;
 
-/// Tells how a response was found (RFC 9211).
+/// The header that marks a response as a cache hit (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The headers of a response with status 304 (RFC 9110, 15.4.5).
 const NOT_MODIFIED_HEADERS: [HeaderName; 7] = [
@@ -28,10 +28,11 @@ const NOT_MODIFIED_HEADERS: [HeaderName; 7] = [
 /// Memory for a header besides its text.
 const HEADER_OVERHEAD_BYTES: usize = size_of::<(HeaderName, HeaderValue)>();
 
-/// A request for a service, with all that decides which cached page it can get.
+/// A request for a service, with everything that determines which cached page it can get.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CacheLookup<'a> {
-    /// The ID of the service's pool: a path can pass to another service.
+    /// The ID of the service's pool. If a path is rerouted to another service, the pages of the
+    /// previous one no longer match.
     pub pool_id: u64,
     /// The head of the request.
     pub request: &'a Parts,
@@ -44,8 +45,8 @@ pub(crate) struct CacheLookup<'a> {
 struct VariantKey {
     pool_id: u64,
     is_secure: bool,
-    /// What a trusted proxy has reported about the site that the client requested.
-    site: Vec<u8>,
+    /// The host, port and path prefix that a trusted proxy has reported for the request.
+    site_key: Vec<u8>,
     /// The headers that `Vary` names, with their values.
     headers: Vec<(HeaderName, Vec<HeaderValue>)>,
 }
@@ -62,7 +63,7 @@ pub(super) struct CachedPage {
 }
 
 impl CachedPage {
-    /// The page for a response, still without its body. `None` if the response must not be kept.
+    /// The page for a response, still without its body. `None` if the response must not be cached.
     pub(super) fn new(
         lookup: CacheLookup<'_>,
         status: StatusCode,
@@ -82,7 +83,7 @@ impl CachedPage {
             variant: VariantKey {
                 pool_id: lookup.pool_id,
                 is_secure: lookup.visitor.is_secure,
-                site: lookup.visitor.site_key().to_vec(),
+                site_key: lookup.visitor.site_key().to_vec(),
                 headers: vary_headers,
             },
             status,
@@ -121,7 +122,7 @@ impl CachedPage {
             .map(|length| length + HEADER_OVERHEAD_BYTES)
             .sum();
 
-        size_of::<CachedPage>() + self.variant.site.len() + header_bytes + self.body.len()
+        size_of::<CachedPage>() + self.variant.site_key.len() + header_bytes + self.body.len()
     }
 
     pub(super) fn is_fresh(&self) -> bool {
@@ -138,15 +139,15 @@ impl CachedPage {
         let headers = &lookup.request.headers;
         variant.pool_id == lookup.pool_id
             && variant.is_secure == lookup.visitor.is_secure
-            && variant.site.as_slice() == lookup.visitor.site_key()
+            && variant.site_key.as_slice() == lookup.visitor.site_key()
             && variant
                 .headers
                 .iter()
                 .all(|(name, values)| headers.get_all(name).iter().eq(values))
     }
 
-    /// The response to a GET or HEAD request. `None` if the page is too old, at least for this
-    /// client.
+    /// The response to a GET or HEAD request. `None` if the page has expired, or is older than the
+    /// request accepts.
     pub(super) fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
         let age = self.age();
         let lifetime = self.freshness.lifetime;
@@ -157,12 +158,12 @@ impl CachedPage {
         let mut response = Response::new(Bytes::new());
         if self.status == StatusCode::OK && rules::is_not_modified(&request.headers, &self.headers)
         {
-            let kept = self
+            let not_modified_headers = self
                 .headers
                 .iter()
                 .filter(|(name, _)| NOT_MODIFIED_HEADERS.contains(name));
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-            *response.headers_mut() = kept
+            *response.headers_mut() = not_modified_headers
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect();
         } else {

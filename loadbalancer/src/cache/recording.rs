@@ -10,9 +10,9 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::page::CachedPage;
-use super::store::{Address, PageStore, Version};
+use super::store::{Address, PageStore, WriteNumber};
 
-/// Larger bodies are not kept.
+/// Larger bodies are not cached.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// A page whose body is still arriving.
@@ -20,27 +20,28 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Recording {
     pub store: Arc<PageStore>,
     pub address: Address<'static>,
-    /// The version of the store when the request began. A later write makes the page invalid.
-    pub version_at_request: Version,
+    /// The latest write when the request began. A later one to this address makes the page invalid.
+    pub last_write_at_request: WriteNumber,
     pub page: CachedPage,
     pub body: Vec<u8>,
     /// A permit for each byte of the body, from the memory that all recordings share.
-    pub memory: OwnedSemaphorePermit,
+    pub memory_permit: OwnedSemaphorePermit,
 }
 
 impl Recording {
-    /// Returns whether the page can still be kept.
+    /// Appends data to the body. Returns `false` if the page can no longer be cached: it is too
+    /// large, has expired, or there is no memory for it.
     fn try_append(&mut self, data: &[u8]) -> bool {
         if self.body.len() + data.len() > BODY_BYTES_MAX || !self.page.is_fresh() {
             return false;
         }
 
-        let semaphore = Arc::clone(self.memory.semaphore());
-        let Ok(memory) = semaphore.try_acquire_many_owned(data.len() as u32) else {
+        let semaphore = Arc::clone(self.memory_permit.semaphore());
+        let Ok(permit) = semaphore.try_acquire_many_owned(data.len() as u32) else {
             return false;
         };
 
-        self.memory.merge(memory);
+        self.memory_permit.merge(permit);
         self.body.extend_from_slice(data);
         true
     }
@@ -48,11 +49,11 @@ impl Recording {
     fn finish(self) {
         let page = self.page.with_body(self.body);
         self.store
-            .insert(self.address, page, self.version_at_request);
+            .insert(self.address, page, self.last_write_at_request);
     }
 }
 
-/// A response body. If it is being recorded, it is kept once it has arrived whole.
+/// A response body. If it is being recorded, it is cached once it has arrived whole.
 #[derive(Debug)]
 pub(crate) struct RecordingBody<B> {
     body: B,
@@ -60,7 +61,7 @@ pub(crate) struct RecordingBody<B> {
 }
 
 impl<B: Body> RecordingBody<B> {
-    /// A body that is not kept.
+    /// A body that is not cached.
     pub(crate) fn passthrough(body: B) -> RecordingBody<B> {
         RecordingBody {
             body,

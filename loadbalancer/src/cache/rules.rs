@@ -12,12 +12,12 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use crate::client_info::is_client_address_header;
 use crate::headers::tokens;
 
-/// The longest time for which a response is kept. Services can allow years, for caches that they
-/// can empty after a release. This one cannot be emptied.
+/// The longest time for which a response is cached. Services can allow years, if they expect to
+/// purge their caches after a deployment. This cache cannot be purged.
 pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(60);
 
-/// Statuses that hold for everybody who requests a URL. Others, such as 400, 403 and 429, are about
-/// one request, and server errors should not last.
+/// Statuses that apply to every client that requests a URL. Others, such as 400, 403 and 429, are
+/// about one request, and caching a server error would prolong it.
 const CACHEABLE_STATUSES: [u16; 14] = [
     200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451,
 ];
@@ -32,8 +32,8 @@ const BYPASS_HEADERS: [HeaderName; 5] = [
     RANGE,
 ];
 
-/// Other options in `Connection` remove headers, so the service would not get what `Vary` is
-/// compared with.
+/// Any other option in `Connection` names a header that is removed before forwarding. The cache
+/// would then match `Vary` against a header that the service never saw.
 const ALLOWED_CONNECTION_OPTIONS: [&str; 5] =
     ["keep-alive", "close", "te", "upgrade", "http2-settings"];
 
@@ -47,19 +47,20 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    /// `None` unless the response is meant for everybody.
+    /// `None` unless the response may be shared between clients, and has not expired.
     pub(super) fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Freshness> {
         let mut lifetime: Option<Duration> = None;
         for (name, value) in directives(headers) {
             if name.eq_ignore_ascii_case("s-maxage") {
-                lifetime = Some(parse_seconds(value)?.min(lifetime.unwrap_or(Duration::MAX)));
+                // If the directive is repeated, the shortest time applies.
+                let max_age = parse_seconds(value)?;
+                lifetime = Some(lifetime.map_or(max_age, |earlier| earlier.min(max_age)));
             } else if is_one_of(name, &["private", "no-store", "no-cache"]) {
                 return None;
             }
         }
 
         let lifetime = lifetime?;
-        // `tokens` yields the comma-separated elements of a header.
         let age = tokens(headers, &AGE)
             .next()
             .and_then(parse_seconds)
@@ -68,8 +69,8 @@ impl Freshness {
         // A header that is not ASCII cannot be parsed, and might contain `private`.
         let is_shareable = CACHEABLE_STATUSES.contains(&status.as_u16())
             && !headers.contains_key(SET_COOKIE)
-            && is_readable(headers, &CACHE_CONTROL)
-            && is_readable(headers, &VARY);
+            && is_visible_ascii(headers, &CACHE_CONTROL)
+            && is_visible_ascii(headers, &VARY);
         if !is_shareable || age >= lifetime {
             return None;
         }
@@ -82,14 +83,15 @@ impl Freshness {
 }
 
 /// Whether all values of a header are visible ASCII.
-fn is_readable(headers: &HeaderMap, name: &HeaderName) -> bool {
+fn is_visible_ascii(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers
         .get_all(name)
         .iter()
         .all(|line| line.to_str().is_ok())
 }
 
-/// The request headers that a response depends on. `None` if it is for a single client.
+/// The request headers that a response depends on. `None` if it cannot be shared, because `Vary` is
+/// invalid, is `*`, or names the client's address.
 pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     tokens(response, &VARY)
         .map(|name| {
@@ -127,13 +129,15 @@ pub(super) fn accepts_age(request: &HeaderMap, age: Duration, lifetime: Duration
     })
 }
 
-/// Whether the client already has this response (RFC 9110, 13.1). Dates must be equal, as in nginx.
+/// Whether the client already has this response (RFC 9110, 13.1). As in nginx,
+/// `If-Modified-Since` must equal `Last-Modified` exactly.
 pub(super) fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
     if !request.contains_key(IF_NONE_MATCH) {
         let since = request.get(IF_MODIFIED_SINCE);
         return since.is_some() && since == response.get(LAST_MODIFIED);
     }
 
+    // The comparison is weak: it ignores the prefix `W/`.
     let etag = list_elements(response, &ETAG)
         .next()
         .map(|tag| tag.trim_start_matches("W/"));
@@ -165,20 +169,25 @@ fn split_at_unquoted_commas(line: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     line.split(move |character| {
-        is_quoted ^= character == '"' && !is_escaped;
+        if character == '"' && !is_escaped {
+            is_quoted = !is_quoted;
+        }
+        // Within quotes, a backslash escapes the next character.
         is_escaped = is_quoted && character == '\\' && !is_escaped;
         character == ',' && !is_quoted
     })
 }
 
-/// A number that is too large counts as the largest one (RFC 9111, 1.2.2).
+/// Parses a number of seconds. One that is too large counts as `u32::MAX` (RFC 9111, 1.2.2).
 fn parse_seconds(text: &str) -> Option<Duration> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| Duration::from_secs(text.parse().unwrap_or(u32::MAX).into()))
 }
 
 fn is_one_of(word: &str, words: &[&str]) -> bool {
-    words.iter().any(|known| word.eq_ignore_ascii_case(known))
+    words
+        .iter()
+        .any(|candidate| word.eq_ignore_ascii_case(candidate))
 }
 
 #[cfg(test)]

@@ -18,13 +18,14 @@ use super::page::CachedPage;
 /// Size of all pages together.
 pub(super) const BYTES_MAX: usize = 32 << 20;
 /// Pages per address, which differ in the headers that `Vary` names or in what a trusted proxy has
-/// said.
+/// reported.
 const VARIANTS_MAX: usize = 4;
 /// Each shard has an equal part of the memory, and all variants of an address must fit into one.
 const SHARDS: usize = 4;
-/// Expected size of a page, from which the size of the tables follows.
+/// Expected size of a page, which determines the initial size of the hash tables.
 const TYPICAL_PAGE_BYTES: usize = 8 << 10;
-/// The number of write counters that addresses share. A collision costs at most a cache miss.
+/// Addresses are hashed into this many groups, called stripes, each of which records only its
+/// latest write. A collision costs at most a cache miss.
 const STRIPES: usize = 4096;
 
 /// The host, in lower case, and the path with the query.
@@ -61,21 +62,22 @@ struct PageWeighter;
 
 impl Weighter<Key, Variants> for PageWeighter {
     fn weight(&self, Key(address): &Key, pages: &Variants) -> u64 {
-        let pages: usize = pages.iter().map(|page| page.size_bytes()).sum();
-        (size_of::<Key>() + address.host.len() + address.target.len() + pages) as u64
+        let page_bytes: usize = pages.iter().map(|page| page.size_bytes()).sum();
+        (size_of::<Key>() + address.host.len() + address.target.len() + page_bytes) as u64
     }
 }
 
 /// The sequence number of a write, which is a request that invalidates an address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Version(u64);
+pub(super) struct WriteNumber(u64);
 
 #[derive(Debug)]
 pub(super) struct PageStore {
     pages: sync::Cache<Key, Variants, PageWeighter>,
     write_count: AtomicU64,
-    /// The latest write to any address of each stripe. Their pages change only under its lock.
-    stripes: Box<[Mutex<Version>]>,
+    /// The latest write to any address of each stripe. The pages of an address change only under
+    /// the lock of its stripe.
+    last_write_by_stripe: Box<[Mutex<WriteNumber>]>,
     hasher: RandomState,
 }
 
@@ -96,40 +98,40 @@ impl Default for PageStore {
                 DefaultLifecycle::default(),
             ),
             write_count: AtomicU64::new(0),
-            stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
+            last_write_by_stripe: (0..STRIPES).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
         }
     }
 }
 
 impl PageStore {
-    /// The latest write.
-    pub(super) fn version(&self) -> Version {
-        Version(self.write_count.load(SeqCst))
+    /// The latest write to any address.
+    pub(super) fn last_write(&self) -> WriteNumber {
+        WriteNumber(self.write_count.load(SeqCst))
     }
 
-    /// The latest page that is wanted.
+    /// The newest variant of an address that satisfies the predicate.
     pub(super) fn find(
         &self,
         address: &Address<'_>,
-        is_wanted: impl Fn(&CachedPage) -> bool,
+        predicate: impl Fn(&CachedPage) -> bool,
     ) -> Option<Arc<CachedPage>> {
         self.pages
             .get(address)?
             .iter()
-            .find(|page| is_wanted(page))
+            .find(|page| predicate(page))
             .cloned()
     }
 
-    /// Keeps a page, unless its address has been written since `version_at_request`.
+    /// Stores a page, unless its address has been written since `last_write_at_request`.
     pub(super) fn insert(
         &self,
         address: Address<'static>,
         page: CachedPage,
-        version_at_request: Version,
+        last_write_at_request: WriteNumber,
     ) {
-        let last_write = self.stripe(&address).lock();
-        if *last_write > version_at_request {
+        let last_write = self.last_write_in_stripe(&address).lock();
+        if *last_write > last_write_at_request {
             return;
         }
 
@@ -146,14 +148,15 @@ impl PageStore {
         self.pages.insert(Key(address), pages.collect());
     }
 
-    /// Removes the pages of an address, including those that are still on their way.
+    /// Removes the pages of an address, and keeps responses that are still arriving from being
+    /// stored.
     pub(super) fn invalidate(&self, address: &Address<'_>) {
-        let mut last_write = self.stripe(address).lock();
-        *last_write = Version(self.write_count.fetch_add(1, SeqCst) + 1);
+        let mut last_write = self.last_write_in_stripe(address).lock();
+        *last_write = WriteNumber(self.write_count.fetch_add(1, SeqCst) + 1);
         self.pages.remove(address);
     }
 
-    fn stripe(&self, address: &Address<'_>) -> &Mutex<Version> {
-        &self.stripes[self.hasher.hash_one(address) as usize % STRIPES]
+    fn last_write_in_stripe(&self, address: &Address<'_>) -> &Mutex<WriteNumber> {
+        &self.last_write_by_stripe[self.hasher.hash_one(address) as usize % STRIPES]
     }
 }

@@ -15,7 +15,7 @@ use crate::client_info::ClientInfo;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
-const CACHEABLE: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
+const CACHEABLE_HEADER: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
 
 /// A request that is ready to be looked up.
 struct TestRequest {
@@ -79,39 +79,55 @@ fn filled_cache() -> Cache {
     respond(
         TestRequest::get(&[]).slot(&cache),
         200,
-        &[CACHEABLE],
+        &[CACHEABLE_HEADER],
         "page",
     );
     cache
 }
 
-/// Answers the first request with these headers, and returns whether the next request gets that
-/// response.
-fn is_cached(first: Headers<'_>, response: Headers<'_>, next: Headers<'_>) -> bool {
+/// Passes a request and its response through an empty cache, and returns whether the next request
+/// gets that response.
+fn is_cached(first_request: Headers<'_>, response: Headers<'_>, next_request: Headers<'_>) -> bool {
     let cache = Cache::default();
-    respond(TestRequest::get(first).slot(&cache), 200, response, "page");
-    TestRequest::get(next).is_hit(&cache)
+    respond(
+        TestRequest::get(first_request).slot(&cache),
+        200,
+        response,
+        "page",
+    );
+    TestRequest::get(next_request).is_hit(&cache)
 }
 
 #[test]
 fn cached_page_is_served_only_for_matching_host_and_vary_headers() {
-    let vary = [CACHEABLE, ("vary", "accept-encoding, Cookie")];
+    let vary = [CACHEABLE_HEADER, ("vary", "accept-encoding, Cookie")];
     let ann = ("cookie", "user=ann");
     let bob = ("cookie", "user=bob");
 
-    assert!(is_cached(&[], &[CACHEABLE], &[("host", "SHOP.test")]));
-    assert!(!is_cached(&[], &[CACHEABLE], &[("host", "other.test")]));
+    assert!(is_cached(
+        &[],
+        &[CACHEABLE_HEADER],
+        &[("host", "SHOP.test")]
+    ));
+    assert!(!is_cached(
+        &[],
+        &[CACHEABLE_HEADER],
+        &[("host", "other.test")]
+    ));
     assert!(is_cached(&[ann], &vary, &[ann]));
     assert!(!is_cached(&[ann], &vary, &[bob]));
     assert!(!is_cached(&[ann], &vary, &[]));
 
     assert!(is_cached(
         &[],
-        &[CACHEABLE, ("vary", "X-Forwarded-Proto")],
+        &[CACHEABLE_HEADER, ("vary", "X-Forwarded-Proto")],
         &[]
     ));
     for name in ["*", "X-Forwarded-For", "x-real-ip", "cookie accept"] {
-        assert!(!is_cached(&[], &[CACHEABLE, ("vary", name)], &[]), "{name}");
+        assert!(
+            !is_cached(&[], &[CACHEABLE_HEADER, ("vary", name)], &[]),
+            "{name}"
+        );
     }
 }
 
@@ -125,8 +141,14 @@ fn requests_with_bypass_headers_skip_the_cache() {
         ("connection", "host"),
         ("upgrade", "websocket"),
     ] {
-        assert!(!is_cached(&[header], &[CACHEABLE], &[]), "{header:?}");
-        assert!(!is_cached(&[], &[CACHEABLE], &[header]), "{header:?}");
+        assert!(
+            !is_cached(&[header], &[CACHEABLE_HEADER], &[]),
+            "{header:?}"
+        );
+        assert!(
+            !is_cached(&[], &[CACHEABLE_HEADER], &[header]),
+            "{header:?}"
+        );
     }
 
     assert!(!TestRequest::new(Method::POST, "/items/7?a=b", &[]).is_hit(&filled_cache()));
@@ -136,7 +158,7 @@ fn requests_with_bypass_headers_skip_the_cache() {
 fn reload_replaces_or_removes_the_page_unless_it_fails() {
     let reload = TestRequest::get(&[("cache-control", "max-age=0")]);
     for (status, headers, expected) in [
-        (200, &[CACHEABLE][..], Some("new")),
+        (200, &[CACHEABLE_HEADER][..], Some("new")),
         (404, &[], None),
         (503, &[], Some("page")),
     ] {
@@ -164,7 +186,7 @@ fn an_address_has_its_four_latest_variants() {
         respond(
             request.slot(&cache),
             200,
-            &[CACHEABLE, ("vary", "accept-language")],
+            &[CACHEABLE_HEADER, ("vary", "accept-language")],
             &largest,
         );
     }
@@ -192,7 +214,12 @@ fn a_write_removes_the_page_unless_it_certainly_had_no_effect() {
         TestRequest::get(&[]).is_hit(&cache)
     };
 
-    assert!(!page_survives(|slot| respond(slot, 200, &[CACHEABLE], "")));
+    assert!(!page_survives(|slot| respond(
+        slot,
+        200,
+        &[CACHEABLE_HEADER],
+        ""
+    )));
     assert!(!page_survives(|slot| respond(slot, 500, &[], "")));
     assert!(!page_survives(|slot| slot.handle_error(ProxyError::Timeout)));
     assert!(!page_survives(|slot| drop(slot)));
@@ -229,6 +256,7 @@ fn a_write_removes_the_pages_that_its_response_names() {
 async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
     let data = || Ok(Frame::data(Bytes::from("part")));
     let trailers = Ok(Frame::trailers(http::HeaderMap::new()));
+    // The whole body has two frames of four bytes.
     for (last_frame, memory_bytes, expected) in [
         (data(), 8, true),
         (data(), 7, false),
@@ -237,18 +265,16 @@ async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
     ] {
         let mut cache = Cache::default();
         let request = TestRequest::get(&[]);
-        cache.memory = Arc::new(Semaphore::new(memory_bytes));
+        cache.recording_memory = Arc::new(Semaphore::new(memory_bytes));
         let body = StreamBody::new(futures::stream::iter([data(), last_frame]));
-        let response = Response::builder()
-            .header(CACHEABLE.0, CACHEABLE.1)
-            .body(body)
-            .unwrap();
+        let (name, value) = CACHEABLE_HEADER;
+        let response = Response::builder().header(name, value).body(body).unwrap();
 
         let mut body = request.slot(&cache).handle_response(response).into_body();
         while body.frame().await.is_some() {}
 
         assert_eq!(request.is_hit(&cache), expected);
-        assert_eq!(cache.memory.available_permits(), memory_bytes);
+        assert_eq!(cache.recording_memory.available_permits(), memory_bytes);
     }
 }
 
@@ -259,15 +285,17 @@ async fn pages_age_and_expire() {
     respond(
         request.slot(&cache),
         200,
-        &[CACHEABLE, ("age", "2")],
+        &[CACHEABLE_HEADER, ("age", "2")],
         "page",
     );
 
+    // The page arrives at an age of 2 s, and expires at 5 s.
     tokio::time::advance(Duration::from_millis(2900)).await;
     assert_eq!(request.slot(&cache).get().unwrap().headers()["age"], "4");
     tokio::time::advance(Duration::from_millis(100)).await;
     assert!(!request.is_hit(&cache));
 
+    // A page that allows a year still expires after the maximum lifetime.
     respond(
         request.slot(&cache),
         200,
@@ -291,13 +319,16 @@ proptest! {
 
         for step in steps {
             match reads.get_mut(step).map(Option::take) {
+                // A read begins, and sees the current version.
                 Some(None) => reads[step] = Some((reader.slot(&cache), current_version)),
+                // A read ends. Its response is cached only if there was no write in between.
                 Some(Some((slot, version))) => {
                     respond(slot, 200, &[("cache-control", "s-maxage=60")], &format!("{version}"));
                     if expected.is_none() && version == current_version {
                         expected = Some(Bytes::from(version.to_string()));
                     }
                 }
+                // A write removes the page.
                 None => {
                     respond(writer.slot(&cache), 204, &[], "");
                     current_version += 1;

@@ -39,17 +39,17 @@ pub struct CheckTiming {
 
 /// Checks a web backend once.
 pub(crate) async fn run_once(
-    dial: &Dialer,
-    health: Option<&HealthPath>,
+    dialer: &Dialer,
+    health_path: Option<&HealthPath>,
     timeout: Duration,
 ) -> LastCheck {
-    Probe::new(Kind::Web, dial.clone(), health)
+    Probe::new(Kind::Web, dialer.clone(), health_path)
         .run(timeout)
         .await
 }
 
-/// The last result of a periodic check, or `None` before the first one. The check ends when nobody
-/// holds this any more.
+/// The last result of a periodic check, or `None` before the first one. The check ends when its
+/// last receiver is dropped.
 pub(crate) type CheckResults = watch::Receiver<Option<LastCheck>>;
 
 /// Everything that the result of a check depends on.
@@ -58,7 +58,7 @@ struct CheckTarget {
     addr: SocketAddr,
     server_name: Option<String>,
     protocol: &'static str,
-    health: Option<HealthPath>,
+    health_path: Option<HealthPath>,
 }
 
 /// The checks that are running for one kind of backend.
@@ -83,14 +83,14 @@ impl HealthChecks {
     #[must_use]
     pub(crate) fn subscribe(
         self: &Arc<Self>,
-        dial: &Dialer,
-        health: Option<&HealthPath>,
+        dialer: &Dialer,
+        health_path: Option<&HealthPath>,
     ) -> CheckResults {
         let target = CheckTarget {
-            addr: dial.addr,
-            server_name: dial.server_name().map(str::to_owned),
-            protocol: protocol_name(dial.protocol),
-            health: health.cloned(),
+            addr: dialer.addr,
+            server_name: dialer.server_name().map(str::to_owned),
+            protocol: protocol_name(dialer.protocol),
+            health_path: health_path.cloned(),
         };
 
         let mut running = self.running.lock();
@@ -103,7 +103,7 @@ impl HealthChecks {
 
         let (sender, results) = watch::channel(None);
         running.insert(target.clone(), sender.clone());
-        let probe = Probe::new(self.kind, dial.clone(), health);
+        let probe = Probe::new(self.kind, dialer.clone(), health_path);
         kv_process::spawn(Arc::clone(self).run_periodically(target, probe, sender));
         results
     }
@@ -140,8 +140,8 @@ impl HealthChecks {
     }
 }
 
-/// Applies the results of its check to a backend. Notifies `changed` when its state or member id
-/// changes.
+/// Applies the results of its check to a backend. Notifies `backend_changed` when its state or
+/// member id changes.
 ///
 /// A node reports its ids before its first successful check counts, so nodes of other clusters
 /// never get requests. `cluster` decides which cluster is served, and `is_seed` says whether the
@@ -153,7 +153,7 @@ pub(crate) async fn apply_results(
     cluster: Arc<ClusterSelector>,
     timing: CheckTiming,
     login: Arc<Login>,
-    changed: Arc<Notify>,
+    backend_changed: Arc<Notify>,
 ) {
     // At 0, the next successful check asks the node for its ids. Every change of its state resets
     // the count, so that the ids are verified again.
@@ -182,29 +182,31 @@ pub(crate) async fn apply_results(
             } else if let Some(identity) = identify(&backend.dial, timing.timeout, &login).await {
                 checks_until_identify = IDENTIFY_INTERVAL_CHECKS;
                 *backend.members.lock() = identity.members;
-                let has_changed =
+                let has_cluster_changed =
                     cluster.record_cluster_id(&backend, identity.cluster_id, is_seed, &check);
-                if backend.set_member_id(identity.member_id) || has_changed {
-                    changed.notify_one();
+                if backend.set_member_id(identity.member_id) || has_cluster_changed {
+                    backend_changed.notify_one();
                 }
             }
         }
 
         if backend.kind == Kind::Node {
-            if cluster.record_check(&backend, &check) {
+            let has_state_changed = cluster.record_check(&backend, &check);
+            if has_state_changed {
                 checks_until_identify = 0;
-                changed.notify_one();
+                backend_changed.notify_one();
             }
-            // A node is not brought up while it may belong to a clone of the cluster with the same
-            // ids.
+            // A copy of the cluster has the same ids. The check is ignored while the node may
+            // belong to such a copy, so that the node is not marked as up.
             if cluster.should_defer_check(&backend, &check) {
                 continue;
             }
         }
 
-        if backend.record_check(check) {
+        let has_state_changed = backend.record_check(check);
+        if has_state_changed {
             checks_until_identify = 0;
-            changed.notify_one();
+            backend_changed.notify_one();
         }
     }
 }
@@ -222,11 +224,11 @@ pub(crate) struct NodeIdentity {
 
 /// Asks a node for its ids. `None` if it does not report them.
 pub(crate) async fn identify(
-    dial: &Dialer,
+    dialer: &Dialer,
     timeout: Duration,
     login: &Login,
 ) -> Option<NodeIdentity> {
-    let channel = dial.grpc_channel(timeout)?;
+    let channel = dialer.grpc_channel(timeout)?;
     let (header, members) = match login.fetch_members(&channel).await {
         Ok(response) => (response.header?, response.members),
         // A node of another cluster rejects this cluster's tokens, so its ids must come from a call

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_tls::{Alpn, Heard, Stream, heard};
+use kv_tls::{Alpn, Heard as FirstReadObserver, Stream, heard as observe_first_read};
 use tokio::time::timeout_at;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
@@ -27,12 +27,12 @@ use crate::protocol::Protocol;
 use crate::services::HealthPath;
 use crate::upstream::Dialer;
 
-/// How much of a response body is read. A server whose response is cut off logs an error, and error
-/// pages can be large.
+/// How much of a response body is read. The limit is high because error pages can be large, and a
+/// server logs an error if its response is cut off.
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// How much of it appears in logs and on the stats page.
 const SUMMARY_CHARS_MAX: usize = 160;
-/// Lets servers leave checks out of their logs.
+/// Identifies health checks, so that servers can omit them from their logs.
 const USER_AGENT: &str = "quorate-health-check";
 /// The response header with which a server declares that slow requests never delay its health
 /// checks.
@@ -45,7 +45,7 @@ const READYZ: &str = "/readyz";
 #[derive(Debug)]
 pub(super) struct Probe {
     kind: Kind,
-    dial: Dialer,
+    dialer: Dialer,
     path: PathAndQuery,
     is_path_announced: bool,
 }
@@ -101,20 +101,20 @@ enum CheckError {
 }
 
 impl Probe {
-    pub(super) fn new(kind: Kind, dial: Dialer, health: Option<&HealthPath>) -> Probe {
+    pub(super) fn new(kind: Kind, dialer: Dialer, health_path: Option<&HealthPath>) -> Probe {
         Probe {
             kind,
-            dial,
-            path: health.map_or(PathAndQuery::from_static(READYZ), HealthPath::target),
-            is_path_announced: health.is_some(),
+            dialer,
+            path: health_path.map_or(PathAndQuery::from_static(READYZ), HealthPath::target),
+            is_path_announced: health_path.is_some(),
         }
     }
 
     pub(super) async fn run(&mut self, timeout: Duration) -> LastCheck {
         let started = Instant::now();
         let mut http_response = None;
-        let outcome = if self.dial.protocol == Protocol::Grpc {
-            match tokio::time::timeout(timeout, check_grpc(&self.dial, timeout)).await {
+        let outcome = if self.dialer.protocol == Protocol::Grpc {
+            match tokio::time::timeout(timeout, check_grpc(&self.dialer, timeout)).await {
                 Ok(outcome) => outcome,
                 Err(_) => CheckOutcome::fail(format!("gRPC: no response within {timeout:?}")),
             }
@@ -182,7 +182,7 @@ impl Probe {
             .is_some_and(|response| response.status == StatusCode::NOT_FOUND);
         if is_missing && !self.is_path_announced && self.path == READYZ {
             self.path = PathAndQuery::from_static("/health");
-            // If the body of the first response has used up the time, that response counts.
+            // If no time is left for the second request, the first response is used.
             return Ok(self.get(deadline).await?.or(response));
         }
         Ok(response)
@@ -222,25 +222,28 @@ impl Probe {
     }
 
     async fn send_request(&self) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
-        let is_http1 = self.dial.protocol == Protocol::Http;
+        let is_http1 = self.dialer.protocol == Protocol::Http;
         let alpn = if is_http1 { Alpn::Http1 } else { Alpn::Http2 };
-        let stream = self.dial.connect_tcp().await.map_err(CheckError::Connect)?;
         let stream = self
-            .dial
+            .dialer
+            .connect_tcp()
+            .await
+            .map_err(CheckError::Connect)?;
+        let stream = self
+            .dialer
             .start_tls(stream, alpn)
             .await
             .map_err(CheckError::Tls)?;
 
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
-        // `heard` wraps the stream to report the result of its first read.
-        let (stream, first_read) = heard(stream);
+        let (stream, first_read) = observe_first_read(stream);
         let result = if is_http1 {
             self.send_http1(stream).await
         } else {
             self.send_http2(stream).await
         };
         result.map_err(|error| match first_read.now_or_never() {
-            Some(Ok(Err(reason))) if self.dial.tls.is_some() => {
+            Some(Ok(Err(reason))) if self.dialer.tls.is_some() => {
                 CheckError::CertificateRejected(reason)
             }
             _ => error,
@@ -249,10 +252,10 @@ impl Probe {
 
     async fn send_http1(
         &self,
-        stream: Heard<Stream>,
+        stream: FirstReadObserver<Stream>,
     ) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
         let request = Request::get(self.path.as_str())
-            .header(header::HOST, self.dial.addr.to_string())
+            .header(header::HOST, self.dialer.addr.to_string())
             .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())?;
@@ -264,14 +267,14 @@ impl Probe {
 
     async fn send_http2(
         &self,
-        stream: Heard<Stream>,
+        stream: FirstReadObserver<Stream>,
     ) -> Result<(Response<Incoming>, ConnectionTask), CheckError> {
-        let scheme = if self.dial.tls.is_some() {
+        let scheme = if self.dialer.tls.is_some() {
             "https"
         } else {
             "http"
         };
-        let request = Request::get(format!("{scheme}://{}{}", self.dial.addr, self.path))
+        let request = Request::get(format!("{scheme}://{}{}", self.dialer.addr, self.path))
             .header(header::USER_AGENT, USER_AGENT)
             .body(Empty::<Bytes>::new())?;
 
@@ -290,9 +293,10 @@ impl Probe {
 type ConnectionTask = AbortOnDropHandle<hyper::Result<()>>;
 
 /// Asks gRPC's health service about the server as a whole.
-async fn check_grpc(dial: &Dialer, timeout: Duration) -> CheckOutcome {
-    // The caller's timeout must come first: it tells a silent server from one that fails.
-    let Some(channel) = dial.grpc_channel(timeout * 2) else {
+async fn check_grpc(dialer: &Dialer, timeout: Duration) -> CheckOutcome {
+    // The channel gets a longer timeout, so that the caller's expires first. The caller can then
+    // distinguish a server that does not respond from one that fails.
+    let Some(channel) = dialer.grpc_channel(timeout * 2) else {
         return CheckOutcome::fail("gRPC: the address does not form a URL".to_owned());
     };
 
@@ -330,8 +334,8 @@ fn evaluate_grpc_error(status: &tonic::Status) -> CheckOutcome {
     }
 }
 
-/// The line that says most, shortened for display: the first failed check of `/readyz`, or else the
-/// first line that is not empty.
+/// The most informative line, shortened for display: the first failed check of `/readyz`, which
+/// starts with `[-]`, or else the first line that is not empty.
 fn summarize_body(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());

@@ -17,7 +17,7 @@ pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 #[derive(Debug)]
 pub(super) struct ForwardedHeaders<'a> {
     /// The addresses of the client and of the proxies that come before the trusted one, in this
-    /// order. The client can have made up the first ones.
+    /// order. The client may have forged the first ones.
     pub hops: Vec<&'a [u8]>,
     /// The last address that is not that of a trusted proxy, as with nginx's `real_ip_recursive`.
     /// The search also ends at the start of the list and at a hop without an address, and then
@@ -30,20 +30,20 @@ pub(super) struct ForwardedHeaders<'a> {
 }
 
 impl<'a> ForwardedHeaders<'a> {
-    /// `Forwarded` counts only without `X-Forwarded-For`: most proxies do not know it, and pass on
-    /// that of the client.
+    /// Takes the hops from `X-Forwarded-For`, or else from `Forwarded`, or else from `X-Real-IP`.
+    /// `Forwarded` does not come first, because most proxies pass on the client's value unchanged.
     pub(super) fn parse(
         headers: &'a HeaderMap,
         is_trusted: impl Fn(IpAddr) -> bool,
     ) -> ForwardedHeaders<'a> {
         let mut hops: Vec<&[u8]> = list_elements(headers, &FORWARDED_FOR).collect();
-        let mut elements = Vec::new();
+        let mut forwarded_elements = Vec::new();
         if hops.is_empty() {
-            elements.extend(list_elements(headers, &FORWARDED));
+            forwarded_elements.extend(list_elements(headers, &FORWARDED));
             hops.extend(
-                elements
+                forwarded_elements
                     .iter()
-                    .map(|entry| find_parameter(entry, "for").unwrap_or(b"unknown")),
+                    .map(|element| find_parameter(element, "for").unwrap_or(b"unknown")),
             );
         }
         if hops.is_empty() {
@@ -51,12 +51,11 @@ impl<'a> ForwardedHeaders<'a> {
         }
 
         // Walk back from the nearest hop to the first one that is not trusted. If the hops come
-        // from `Forwarded`, the `element` where the walk stops also has the client's scheme and
-        // host.
+        // from `Forwarded`, the element where the walk stops also has the client's scheme and host.
         let mut client = None;
-        let mut element = None;
+        let mut client_element = None;
         for (index, hop) in hops.iter().enumerate().rev() {
-            element = elements.get(index);
+            client_element = forwarded_elements.get(index);
             let Some(address) = parse_hop_address(hop) else {
                 break;
             };
@@ -66,11 +65,12 @@ impl<'a> ForwardedHeaders<'a> {
             }
         }
 
-        // In a list, the first value is from the proxy that is next to the client.
-        let first_value = |header, name| {
+        // An `X-Forwarded-*` header takes precedence over the parameter in `Forwarded`. If it is a
+        // list, its first value is from the proxy that is nearest to the client.
+        let first_value = |header, parameter| {
             list_elements(headers, header)
                 .next()
-                .or_else(|| find_parameter(element?, name))
+                .or_else(|| find_parameter(client_element?, parameter))
         };
         ForwardedHeaders {
             scheme: first_value(&FORWARDED_PROTO, "proto"),
@@ -110,7 +110,7 @@ pub(super) fn find_parameter<'a>(element: &'a [u8], name: &str) -> Option<&'a [u
     })
 }
 
-/// Some proxies add the port of the client.
+/// Parses the address of a hop, and ignores the port that some proxies add.
 fn parse_hop_address(hop: &[u8]) -> Option<IpAddr> {
     let hop = str::from_utf8(hop).ok()?;
     let address = parse_ip(hop).or_else(|| Some(hop.parse::<SocketAddr>().ok()?.ip()));

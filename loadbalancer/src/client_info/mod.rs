@@ -34,10 +34,10 @@ pub(crate) struct ClientInfo {
 /// How a request has come through a trusted proxy.
 #[derive(Debug)]
 struct ProxyInfo {
-    /// The proxy.
-    peer: IpAddr,
-    /// The addresses on the way, ending with the proxy's.
-    chain: HeaderValue,
+    /// The proxy's address.
+    ip: IpAddr,
+    /// The value of `X-Forwarded-For`: the addresses of all hops, ending with the proxy's.
+    forwarded_for: HeaderValue,
     /// The host that the client has asked for.
     host: Option<HeaderValue>,
     /// See [`ClientInfo::site_key`].
@@ -78,8 +78,8 @@ impl ClientInfo {
 
         forwarded.hops.push(self.ip_header.as_bytes());
         let proxy = ProxyInfo {
-            peer: self.ip.to_canonical(),
-            chain: join_header_values(&forwarded.hops),
+            ip: self.ip.to_canonical(),
+            forwarded_for: join_header_values(&forwarded.hops),
             host: forwarded.host.map(|host| join_header_values(&[host])),
             site_key: build_site_key(headers),
         };
@@ -94,9 +94,9 @@ impl ClientInfo {
         self.proxy.as_ref()?.host.as_ref()
     }
 
-    /// All that a trusted proxy tells backends besides addresses, such as the host, the port and a
-    /// prefix. Backends build links from it, so the cache keeps a separate response for each value.
-    /// Empty without a trusted proxy.
+    /// A cache key for what a trusted proxy reports besides addresses, such as the host, the port
+    /// and a path prefix. Backends build links from these, so the cache keeps a separate response
+    /// for each key. Empty without a trusted proxy.
     pub(crate) fn site_key(&self) -> &[u8] {
         self.proxy.as_ref().map_or(&[], |proxy| &proxy.site_key)
     }
@@ -106,8 +106,8 @@ impl ClientInfo {
     /// Spring, prefer `Forwarded` to the headers that the balancer sets.
     pub(crate) fn should_strip_header(&self, name: &HeaderName) -> bool {
         let text = name.as_str();
-        // CGI and WSGI give `X_Forwarded_For` the same name as the real header, and proxies let it
-        // pass.
+        // Underscores count as dashes: CGI and WSGI cannot tell `X_Forwarded_For` from the real
+        // header, and proxies pass it on unchanged.
         let has_prefix = |prefix: &str| {
             let dashed = text
                 .bytes()
@@ -116,19 +116,20 @@ impl ClientInfo {
         };
 
         if has_prefix(FORWARDED_PREFIX) {
-            // Only a trusted proxy's other `X-Forwarded-*` headers pass, if spelled with dashes.
-            let is_written = [FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO].contains(name);
-            return self.proxy.is_none() || is_written || text.contains('_');
+            let is_from_trusted_proxy = self.proxy.is_some();
+            let is_set_by_balancer =
+                [FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO].contains(name);
+            return !is_from_trusted_proxy || is_set_by_balancer || text.contains('_');
         }
-        // The second condition matches `X-Real-IP`, with dashes or underscores.
-        name == FORWARDED || (text.len() == REAL_IP.as_str().len() && has_prefix(REAL_IP.as_str()))
+        let is_real_ip = text.len() == REAL_IP.as_str().len() && has_prefix(REAL_IP.as_str());
+        name == FORWARDED || is_real_ip
     }
 
     /// The value of `X-Forwarded-For`.
     pub(crate) fn forwarded_for(&self) -> HeaderValue {
         self.proxy
             .as_ref()
-            .map_or(&self.ip_header, |proxy| &proxy.chain)
+            .map_or(&self.ip_header, |proxy| &proxy.forwarded_for)
             .clone()
     }
 
@@ -152,12 +153,13 @@ impl ClientInfo {
             add(REAL_IP, self.ip_header.clone());
         }
 
+        // Extend a trusted proxy's `Forwarded` with an element for the proxy itself.
         if let Some(proxy) = &self.proxy
             && request.headers.contains_key(FORWARDED)
         {
-            let proxy_element = match proxy.peer {
-                IpAddr::V4(peer) => format!("for={peer}"),
-                IpAddr::V6(peer) => format!("for=\"[{peer}]\""),
+            let proxy_element = match proxy.ip {
+                IpAddr::V4(ip) => format!("for={ip}"),
+                IpAddr::V6(ip) => format!("for=\"[{ip}]\""),
             };
             let lines = request
                 .headers
@@ -183,9 +185,9 @@ fn join_header_values(elements: &[&[u8]]) -> HeaderValue {
 
 /// Concatenates the forwarding headers without their addresses. See [`ClientInfo::site_key`].
 fn build_site_key(headers: &HeaderMap) -> Vec<u8> {
-    let mut site = Vec::new();
+    let mut key = Vec::new();
     let mut add = |name: &str, value: &[u8]| {
-        site.extend([name.as_bytes(), b":", value, b"\n"].into_iter().flatten())
+        key.extend([name.as_bytes(), b":", value, b"\n"].into_iter().flatten())
     };
 
     for (name, value) in headers {
@@ -196,15 +198,15 @@ fn build_site_key(headers: &HeaderMap) -> Vec<u8> {
 
     for element in forwarded::list_elements(headers, &FORWARDED) {
         for pair in element.split(|byte| *byte == b';') {
-            if ["for", "by"]
+            let is_address = ["for", "by"]
                 .iter()
-                .all(|name| forwarded::find_parameter(pair, name).is_none())
-            {
+                .any(|name| forwarded::find_parameter(pair, name).is_some());
+            if !is_address {
                 add(FORWARDED.as_str(), pair);
             }
         }
     }
-    site
+    key
 }
 
 #[cfg(test)]
@@ -226,7 +228,8 @@ mod tests {
             .collect();
 
         let proxies = ["10.0.0.0/8".parse().unwrap()];
-        let proxy = ClientInfo::new([10, 0, 0, 1].into(), false);
+        let is_secure = false;
+        let proxy = ClientInfo::new([10, 0, 0, 1].into(), is_secure);
         proxy.forwarded_client(&headers, &proxies).unwrap()
     }
 

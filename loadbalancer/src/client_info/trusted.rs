@@ -50,7 +50,7 @@ impl FromStr for AddressRange {
     }
 }
 
-/// The IPv4 range that an IPv6 range stands for.
+/// Converts an IPv4-mapped IPv6 range, such as `::ffff:10.0.0.0/104`. `None` for any other range.
 fn mapped_ipv4_range(range: IpNet) -> Option<Ipv4Net> {
     let IpNet::V6(range) = range else { return None };
     let address: Ipv4Addr = range.addr().to_ipv4_mapped()?;

@@ -1,4 +1,4 @@
-//! Checks an announced instance once, by the balancer's rule.
+//! Checks an announced instance once, in the same way as the balancer does.
 //!
 //! An announcement is a leased key in the store with the address of one instance of a service, and
 //! the URL paths that it serves. A `Seed` is the parsed address: host, port, and whether it uses
@@ -45,7 +45,8 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 #[derive(Debug)]
 pub struct Probe {
     timeout: Duration,
-    /// An error matters only to instances with TLS: a machine need not have CA certificates.
+    /// An error is reported only when an instance uses TLS, because a machine may have no CA
+    /// certificates.
     tls: Result<ClientTls, TlsError>,
 }
 
@@ -81,18 +82,23 @@ impl Probe {
         Ok(Probe { timeout, tls })
     }
 
-    /// What the check of the instance at `seed` has found, as an error unless it is healthy.
+    /// Checks the instance at `endpoint`. Returns a summary of the result, as `Ok` if the instance
+    /// is healthy and as `Err` otherwise.
     ///
     /// One healthy address of a host name is enough, as it is for the balancer: many servers listen
-    /// on only one of those of `localhost`.
-    pub(super) async fn check(&self, seed: &Seed, instance: &Instance) -> Result<String, String> {
-        let tls = match (&self.tls, seed.tls) {
+    /// on only one of the addresses of `localhost`.
+    pub(super) async fn check(
+        &self,
+        endpoint: &Seed,
+        instance: &Instance,
+    ) -> Result<String, String> {
+        let tls = match (&self.tls, endpoint.tls) {
             (_, false) => None,
-            (Ok(tls), true) => Some((tls.clone(), seed.host.clone())),
+            (Ok(tls), true) => Some((tls.clone(), endpoint.host.clone())),
             (Err(error), true) => return Err(error.to_string()),
         };
-        let addrs = SystemResolver.resolve(&seed.host, seed.port).await;
-        let addrs = addrs.map_err(|error| format!("cannot resolve {}: {error}", seed.host))?;
+        let addrs = SystemResolver.resolve(&endpoint.host, endpoint.port).await;
+        let addrs = addrs.map_err(|error| format!("cannot resolve {}: {error}", endpoint.host))?;
 
         let mut checks: FuturesUnordered<_> = addrs
             .into_iter()
@@ -101,13 +107,13 @@ impl Probe {
                 let tls = tls.clone();
                 let protocol = instance.protocol;
                 async move {
-                    let dial = Dialer {
+                    let dialer = Dialer {
                         addr,
                         tls,
                         protocol,
                     };
                     Box::pin(check::run_once(
-                        &dial,
+                        &dialer,
                         instance.health.as_ref(),
                         self.timeout,
                     ))
@@ -116,8 +122,9 @@ impl Probe {
             })
             .collect();
 
-        // The last failure says most, because an address on which nothing listens fails first.
-        let mut failure = format!("{} has no address", seed.host);
+        // The last failure is the most informative, because an address on which nothing listens
+        // fails first.
+        let mut failure = format!("{} has no address", endpoint.host);
         while let Some(check) = checks.next().await {
             if check.passed {
                 return Ok(check.summary);

@@ -59,7 +59,7 @@ pub struct Instance {
     pub key: String,
     /// The instance's URL.
     pub address: String,
-    /// What it speaks.
+    /// The instance's protocol: `http`, `http2` or `grpc`.
     pub protocol: &'static str,
     /// The paths that it announces.
     pub paths: Vec<String>,
@@ -95,19 +95,18 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
     let (valid, rejected) = parse_announcements(&response.kvs);
 
     let mut services: BTreeMap<&str, Service> = BTreeMap::new();
-    let mut checks =
-        stream::iter(&valid)
-            .map(|(key, announced)| async move {
-                (announced, check_instance(probe, key, announced).await)
-            })
-            .buffer_unordered(CHECKS_MAX);
-    while let Some((announced, instance)) = checks.next().await {
-        let service = services.entry(&announced.service).or_default();
+    let mut checks = stream::iter(&valid)
+        .map(|(key, announcement)| async move {
+            (announcement, check_instance(probe, key, announcement).await)
+        })
+        .buffer_unordered(CHECKS_MAX);
+    while let Some((announcement, instance)) = checks.next().await {
+        let service = services.entry(&announcement.service).or_default();
         match instance {
             Some(instance) => service.instances.push(instance),
             None => service
                 .reserved
-                .extend(announced.paths.iter().map(ToString::to_string)),
+                .extend(announcement.paths.iter().map(ToString::to_string)),
         }
     }
 
@@ -126,7 +125,8 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
     })
 }
 
-/// What balancers ignore of the announcement with this key. `None` if it is not in the store.
+/// The parts of the announcement with this key that balancers ignore. `None` if it is not in the
+/// store.
 pub(super) async fn fetch_warnings(
     client: &Client,
     key: &str,
@@ -157,18 +157,19 @@ fn parse_announcements(kvs: &[KeyValue]) -> (Announcements, Vec<Problem>) {
     for kv in kvs {
         let key = kv.key.clone();
         match services::parse_announcement(kv) {
-            Ok(announced) => drop(valid.insert(key, Arc::new(announced))),
+            Ok(announcement) => drop(valid.insert(key, Arc::new(announcement))),
             Err(error) => rejected.push(Problem::new(&key, error.to_string())),
         }
     }
     (valid, rejected)
 }
 
+/// The fields and paths that have no effect, including paths that another service has claimed.
 fn collect_warnings(valid: &Announcements) -> Vec<Problem> {
     let mut warnings = routes::rejected_claims(valid);
-    for (key, announced) in valid {
+    for (key, announcement) in valid {
         warnings.extend(
-            announced
+            announcement
                 .warnings
                 .iter()
                 .map(|reason| (key.clone(), reason.clone())),
@@ -182,20 +183,23 @@ fn collect_warnings(valid: &Announcements) -> Vec<Problem> {
         .collect()
 }
 
-/// `None` for a reservation.
+/// Runs the health check of an announced instance. `None` for a reservation, which has no address.
 async fn check_instance(
     probe: &Probe,
     key: &[u8],
-    announced: &services::Instance,
+    announcement: &services::Instance,
 ) -> Option<Instance> {
-    let seed = announced.seed.as_ref()?;
-    let result = probe.check(seed, announced).await;
+    let endpoint = announcement.seed.as_ref()?;
+    let result = probe.check(endpoint, announcement).await;
     Some(Instance {
-        name: announced.name.clone().unwrap_or_else(|| seed.to_string()),
+        name: announcement
+            .name
+            .clone()
+            .unwrap_or_else(|| endpoint.to_string()),
         key: String::from_utf8_lossy(key).into_owned(),
-        address: seed.url(),
-        protocol: services::protocol_name(announced.protocol),
-        paths: announced.paths.iter().map(ToString::to_string).collect(),
+        address: endpoint.url(),
+        protocol: services::protocol_name(announcement.protocol),
+        paths: announcement.paths.iter().map(ToString::to_string).collect(),
         healthy: result.is_ok(),
         check: result.unwrap_or_else(|failure| failure),
     })

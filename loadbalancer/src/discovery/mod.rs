@@ -41,9 +41,9 @@ use crate::seed::Seed;
 use crate::services::{Announcements, HealthPath, Instance, RejectedPart, Rejection, Rejections};
 use crate::upstream::{Dialer, Limits};
 
-/// Timeout for asking a node that fails its health checks, because the discovery of the others
-/// waits for it.
-const UNREADY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for asking a node that fails its health checks for its member list. It is short, because
+/// the discovery of the other nodes waits for the response.
+const UNHEALTHY_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How a pool finds and checks its backends.
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ impl std::fmt::Display for Origin {
 /// What is known about an address that should be a backend.
 struct Candidate {
     origin: Origin,
-    dial: Dialer,
+    dialer: Dialer,
     announcement: Option<Announcement>,
 }
 
@@ -119,8 +119,8 @@ struct Announcement {
 }
 
 impl Candidate {
-    /// Tells a backend its name, and the key that announces it.
-    fn apply_labels(&self, backend: &Backend) {
+    /// Copies the display name and the key of the announcement to a backend.
+    fn set_name_and_key(&self, backend: &Backend) {
         let announcement = self.announcement.as_ref();
         backend.set_name(announcement.and_then(|announcement| announcement.instance.name.clone()));
         backend.set_announcement(announcement.map(|announcement| announcement.key.clone()));
@@ -155,9 +155,9 @@ pub(crate) struct Discovery {
     pool: Arc<Pool>,
     names: NameCache,
     /// Notified by the health checks when the state or the ids of a backend change.
-    changed: Arc<Notify>,
+    backend_changed: Arc<Notify>,
     /// Announcements that the last refresh has rejected. Each stays reported until it is dropped.
-    rejected: Vec<Rejection>,
+    rejected_announcements: Vec<Rejection>,
     /// Seeds that cannot be backends. The reason has been logged.
     rejected_seeds: BTreeSet<Seed>,
     members: Vec<Member>,
@@ -183,8 +183,8 @@ impl Discovery {
             config,
             pool,
             names: NameCache::new(resolver),
-            changed: Arc::new(Notify::new()),
-            rejected: Vec::new(),
+            backend_changed: Arc::new(Notify::new()),
+            rejected_announcements: Vec::new(),
             rejected_seeds: BTreeSet::new(),
             members: Vec::new(),
             members_cluster_id: None,
@@ -204,7 +204,7 @@ impl Discovery {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut ticks = tokio::time::interval(self.config.interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let changed = Arc::clone(&self.changed);
+        let backend_changed = Arc::clone(&self.backend_changed);
         let mut instances = self.config.instances.clone();
 
         loop {
@@ -213,7 +213,7 @@ impl Discovery {
                 _ = ticks.tick() => true,
                 // If the pool has no service, the sender has been dropped and this never matches.
                 Ok(()) = instances.changed() => true,
-                () = changed.notified() => false,
+                () = backend_changed.notified() => false,
             };
             if needs_refresh {
                 tokio::select! { () = stop.cancelled() => return, () = self.refresh() => {} }
@@ -233,8 +233,10 @@ impl Discovery {
             .map(|entry| (&*entry.backend, is_seed(entry)));
         self.cluster.choose(backends);
 
-        let chosen = self.cluster.id();
-        if std::mem::replace(&mut self.members_cluster_id, chosen) != chosen {
+        // The member list of a previously chosen cluster no longer applies.
+        let chosen_id = self.cluster.id();
+        if self.members_cluster_id != chosen_id {
+            self.members_cluster_id = chosen_id;
             self.members.clear();
             self.member_source = None;
         }
@@ -243,29 +245,37 @@ impl Discovery {
     /// Resolves the names and fetches the member list once.
     async fn refresh(&mut self) {
         let announced = self.config.instances.borrow().clone();
-        let hosts: BTreeSet<Seed> = announced
+        let announced_hosts: BTreeSet<Seed> = announced
             .values()
             .filter_map(|instance| instance.seed.clone())
             .collect();
-        let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
-        self.names.resolve(listed.clone(), &hosts).await;
+        let all_hosts: BTreeSet<Seed> = self
+            .config
+            .seeds
+            .iter()
+            .chain(&announced_hosts)
+            .cloned()
+            .collect();
+        self.names
+            .resolve(all_hosts.clone(), &announced_hosts)
+            .await;
 
         // Keep the previous rejections until the new ones are reported, so that a cause that
         // persists is not logged as a new one.
-        let _previous = std::mem::take(&mut self.rejected);
+        let _previous_rejections = std::mem::take(&mut self.rejected_announcements);
         let mut candidates = Candidates::new();
         self.add_seeds(&mut candidates);
         self.add_instances(&mut candidates, announced);
         if self.pool.kind == Kind::Node {
             if !self.cluster.is_confirmed() && self.pool.usable_count() == 0 {
-                self.identify_unready_nodes().await;
+                self.identify_unhealthy_nodes().await;
             }
             self.refresh_members().await;
             self.add_members(&mut candidates).await;
         }
 
-        let urls = self.members.iter().flat_map(|member| &member.urls);
-        self.names.retain(&urls.chain(&listed).collect());
+        let member_urls = self.members.iter().flat_map(|member| &member.urls);
+        self.names.retain(&member_urls.chain(&all_hosts).collect());
         self.reconcile(candidates);
     }
 
@@ -274,10 +284,12 @@ impl Discovery {
             for &addr in self.names.addresses(seed).unwrap_or_default() {
                 match self.rejection_reason(addr, seed) {
                     None => {
-                        candidates
-                            .entry(addr)
-                            .or_insert_with(|| self.new_candidate(addr, seed, Origin::Seed, None));
+                        let announcement = None;
+                        candidates.entry(addr).or_insert_with(|| {
+                            self.new_candidate(addr, seed, Origin::Seed, announcement)
+                        });
                     }
+                    // Log each rejected seed only once.
                     Some(reason) if self.rejected_seeds.insert(seed.clone()) => {
                         tracing::warn!(%seed, why = reason, "backend ignored")
                     }
@@ -303,14 +315,15 @@ impl Discovery {
             };
             let addrs = self.names.addresses(seed).unwrap_or_else(|error| {
                 let reason = format!("cannot resolve the name {}: {error}", seed.host);
-                self.rejected
+                self.rejected_announcements
                     .push(self.config.reject(announcement, &reason));
                 &[]
             });
 
             for &addr in addrs {
                 if let Some(reason) = self.rejection_reason(addr, seed) {
-                    self.rejected.push(self.config.reject(announcement, reason));
+                    self.rejected_announcements
+                        .push(self.config.reject(announcement, reason));
                     continue;
                 }
 
@@ -320,7 +333,7 @@ impl Discovery {
                     self.new_candidate(addr, seed, Origin::Announcement, Some(announcement.clone()))
                 });
                 if candidate.announcement.is_none() {
-                    candidate.dial.protocol = announcement.instance.protocol;
+                    candidate.dialer.protocol = announcement.instance.protocol;
                     candidate.announcement = Some(announcement.clone());
                 }
             }
@@ -338,13 +351,13 @@ impl Discovery {
         }
     }
 
-    /// Identifies the nodes while none is healthy, and fetches a member list. The seeds may be cut
-    /// off from a majority that the balancer can reach.
-    async fn identify_unready_nodes(&mut self) {
+    /// While no node is healthy, asks the unhealthy ones for their ids and member lists. The seeds
+    /// may be cut off from a majority of members that the balancer can still reach.
+    async fn identify_unhealthy_nodes(&mut self) {
         let requests = self
             .entries
             .values()
-            .map(|entry| identify_unready(&entry.backend));
+            .map(|entry| identify_if_unhealthy(&entry.backend));
         let responses = futures::future::join_all(requests).await;
         self.choose_cluster();
 
@@ -358,6 +371,8 @@ impl Discovery {
         }
     }
 
+    /// Fetches the member list from the node that supplied the last one, or else from any node that
+    /// is up.
     async fn refresh_members(&mut self) {
         let is_up = |addr: &SocketAddr| {
             self.entries.get(addr).is_some_and(|entry| {
@@ -366,11 +381,11 @@ impl Discovery {
                     && entry.backend.member_id().is_some()
             })
         };
-        let current = self
+        let previous_source = self
             .member_source
             .take()
             .filter(|source| is_up(&source.addr));
-        let source = current.or_else(|| {
+        let source = previous_source.or_else(|| {
             let addr = self.entries.keys().copied().find(is_up)?;
             MemberSource::new(
                 &self.entries.get(&addr)?.backend.dial,
@@ -403,7 +418,7 @@ impl Discovery {
     /// Adds the addresses of members that no seed resolves to.
     async fn add_members(&mut self, candidates: &mut Candidates) {
         let seeds: Vec<SocketAddr> = candidates.keys().copied().collect();
-        let on_loopback = seeds.iter().any(|addr| addr.ip().is_loopback());
+        let has_loopback_seed = seeds.iter().any(|addr| addr.ip().is_loopback());
         let seed_member_ids: BTreeSet<u64> = seeds
             .iter()
             .filter_map(|addr| {
@@ -427,9 +442,10 @@ impl Discovery {
         self.names.resolve(names, &announced_names).await;
         for (id, url) in &urls {
             for &addr in self.names.addresses(url).unwrap_or_default() {
-                if is_reachable(addr, on_loopback, &self.config.listen_addrs) {
+                if is_reachable(addr, has_loopback_seed, &self.config.listen_addrs) {
+                    let announcement = None;
                     candidates.entry(addr).or_insert_with(|| {
-                        self.new_candidate(addr, url, Origin::Member(*id), None)
+                        self.new_candidate(addr, url, Origin::Member(*id), announcement)
                     });
                 }
             }
@@ -444,7 +460,7 @@ impl Discovery {
         // Requests in flight continue.
         self.entries.retain(|addr, entry| {
             let old = &entry.backend.dial;
-            let new = candidates.get(addr).map(|candidate| &candidate.dial);
+            let new = candidates.get(addr).map(|candidate| &candidate.dialer);
             new.is_none_or(|new| {
                 (new.server_name(), new.protocol) == (old.server_name(), old.protocol)
             })
@@ -468,10 +484,13 @@ impl Discovery {
         // Remove them once they are idle, or the drain timeout has passed.
         let drain_timeout = self.config.drain_timeout;
         self.entries.retain(|_, entry| {
-            let waited = entry.unlisted_since.map(|since| now.duration_since(since));
-            waited.is_none_or(|waited| entry.backend.in_flight() > 0 && waited < drain_timeout)
+            let Some(unlisted_since) = entry.unlisted_since else {
+                return true;
+            };
+            entry.backend.in_flight() > 0 && now.duration_since(unlisted_since) < drain_timeout
         });
 
+        // Add or update the listed backends, up to the limit.
         let mut ignored = 0;
         for (addr, candidate) in candidates {
             if self.entries.contains_key(&addr) {
@@ -482,7 +501,7 @@ impl Discovery {
                 let reason = format!(
                     "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
                 );
-                self.rejected
+                self.rejected_announcements
                     .push(self.config.reject(announcement, &reason));
             } else {
                 ignored += 1;
@@ -512,7 +531,7 @@ impl Discovery {
         let tls = self.config.tls.clone().filter(|_| seed.tls);
         Candidate {
             origin,
-            dial: Dialer {
+            dialer: Dialer {
                 addr,
                 tls: tls.map(|tls| (tls, seed.host.clone())),
                 protocol: announcement
@@ -525,17 +544,17 @@ impl Discovery {
     }
 
     fn add_backend(&mut self, candidate: Candidate) {
-        let addr = candidate.dial.addr;
+        let addr = candidate.dialer.addr;
         tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %candidate.origin, "backend found");
 
         let backend = Backend::new(
-            candidate.dial.clone(),
+            candidate.dialer.clone(),
             self.pool.kind,
             self.config.thresholds,
             &self.config.limits,
         );
         let check_task = self.spawn_check(&backend, &candidate);
-        candidate.apply_labels(&backend);
+        candidate.set_name_and_key(&backend);
 
         let entry = BackendEntry {
             backend,
@@ -550,7 +569,7 @@ impl Discovery {
     /// Applies a new name or health path. The backend keeps its state, so that it keeps serving
     /// meanwhile.
     fn update_backend(&mut self, candidate: Candidate) {
-        let Some(mut entry) = self.entries.remove(&candidate.dial.addr) else {
+        let Some(mut entry) = self.entries.remove(&candidate.dialer.addr) else {
             return;
         };
 
@@ -561,24 +580,25 @@ impl Discovery {
         }
         // Nodes get their names from the member list instead.
         if self.pool.kind == Kind::Web {
-            candidate.apply_labels(&entry.backend);
+            candidate.set_name_and_key(&entry.backend);
         }
 
-        self.entries.insert(candidate.dial.addr, entry);
+        self.entries.insert(candidate.dialer.addr, entry);
     }
 
     /// Starts to check a backend.
     fn spawn_check(&self, backend: &Arc<Backend>, candidate: &Candidate) -> AbortHandle {
+        let is_seed = candidate.origin == Origin::Seed;
         let task = check::apply_results(
             Arc::clone(backend),
             self.config
                 .checks
                 .subscribe(&backend.dial, candidate.health_path()),
-            candidate.origin == Origin::Seed,
+            is_seed,
             Arc::clone(&self.cluster),
             self.config.checks.timing,
             Arc::clone(&self.config.login),
-            Arc::clone(&self.changed),
+            Arc::clone(&self.backend_changed),
         );
         kv_process::spawn(task).abort_handle()
     }
@@ -590,8 +610,9 @@ impl Discovery {
                 .members
                 .iter()
                 .find(|member| Some(member.id) == backend.member_id());
+            let (state, _since) = backend.state();
             // A node of another cluster may have the id of a member, but must not get its name.
-            if backend.state().0 == State::WrongCluster {
+            if state == State::WrongCluster {
                 backend.set_name(None);
             } else if let Some(member) = member.filter(|member| !member.name.is_empty()) {
                 backend.set_name(Some(member.name.clone()));
@@ -617,7 +638,8 @@ impl Discovery {
                 continue;
             }
 
-            // An excluded node of a cloned cluster has its original's ids, but is another node.
+            // A node in a copy of the cluster has the same ids as its original. The two differ only
+            // in that the copy is excluded.
             let identity = |BackendEntry { backend, .. }: &BackendEntry| {
                 (
                     backend.member_id(),
@@ -625,6 +647,7 @@ impl Discovery {
                     backend.is_excluded(),
                 )
             };
+            // Only a backend that has reported a member id can be recognized as a duplicate.
             let duplicate = id.and_then(|_| {
                 chosen
                     .iter_mut()
@@ -646,11 +669,13 @@ impl Discovery {
     }
 }
 
-/// Records the ids of a node that has failed its health check, and returns its member list.
-async fn identify_unready(backend: &Backend) -> Option<(ResponseHeader, Vec<Member>)> {
+/// Records the ids of a node that has failed its health check, and returns its member list. `None`
+/// if its last check has not failed, or it does not respond.
+async fn identify_if_unhealthy(backend: &Backend) -> Option<(ResponseHeader, Vec<Member>)> {
     backend.last_check().filter(|check| !check.passed)?;
-    let source = MemberSource::new(&backend.dial, UNREADY_TIMEOUT)?;
-    let request = tokio::time::timeout(UNREADY_TIMEOUT, source.fetch_members_without_login());
+    let source = MemberSource::new(&backend.dial, UNHEALTHY_NODE_TIMEOUT)?;
+    let request =
+        tokio::time::timeout(UNHEALTHY_NODE_TIMEOUT, source.fetch_members_without_login());
     let (header, members) = request.await.ok()??;
 
     backend.set_cluster_id(header.cluster_id);
@@ -663,13 +688,12 @@ fn is_seed(entry: &BackendEntry) -> bool {
     entry.origin == Origin::Seed && entry.unlisted_since.is_none()
 }
 
-/// Which of two addresses of a node to use: one that is up is better, then one from a seed.
+/// Whether `entry` is a better address of a node than `other`. An address that is up wins, and then
+/// one from a seed.
 fn is_preferred(entry: &BackendEntry, other: &BackendEntry) -> bool {
     let rank = |entry: &BackendEntry| {
-        (
-            entry.backend.state().0 == State::Up,
-            entry.origin == Origin::Seed,
-        )
+        let (state, _since) = entry.backend.state();
+        (state == State::Up, entry.origin == Origin::Seed)
     };
     rank(entry) > rank(other)
 }

@@ -69,7 +69,8 @@ pub enum Invalid {
     /// Balancers would ignore the announcement, or a part of it.
     #[error("cannot announce this: {0}")]
     Announcement(String),
-    /// The address stands for all interfaces. The second field is the name of this machine.
+    /// The address stands for all interfaces, as `0.0.0.0` does. The second field is the name of
+    /// this machine.
     #[error(
         "--address {0} is where a server listens, not where others reach it: use a name or an address of this machine, \
          such as http://{1}:{port}, or http://127.0.0.1:{port} if the balancer runs here",
@@ -85,7 +86,8 @@ pub enum Invalid {
 }
 
 impl Args {
-    /// The announcement of an instance on `host`, and what balancers read in it.
+    /// Builds the announcement of an instance on `host`. Also returns the address and the instance
+    /// that balancers parse from it.
     pub(super) fn build_announcement(
         &self,
         host: &str,
@@ -105,24 +107,24 @@ impl Args {
         }
 
         // The address is parsed first, because the default name needs its port.
-        let (seed, _) = parse_announcement(&announcement)?;
-        if seed
+        let (endpoint, _) = parse_announcement(&announcement)?;
+        if endpoint
             .host
             .parse()
             .is_ok_and(|ip: IpAddr| ip.is_unspecified())
         {
-            return Err(Invalid::Unspecified(seed, host.to_owned()));
+            return Err(Invalid::Unspecified(endpoint, host.to_owned()));
         }
-        if seed.host.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(Invalid::OnlyPort(seed.host));
+        if endpoint.host.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(Invalid::OnlyPort(endpoint.host));
         }
 
         // The host alone would not tell instances on one machine apart.
         let name = self.name.clone().filter(|name| !name.is_empty());
-        let name = name.unwrap_or_else(|| format!("{host}:{}", seed.port));
+        let name = name.unwrap_or_else(|| format!("{host}:{}", endpoint.port));
         let announcement = announcement.name(name);
-        let (seed, instance) = parse_announcement(&announcement)?;
-        Ok((announcement, seed, instance))
+        let (endpoint, instance) = parse_announcement(&announcement)?;
+        Ok((announcement, endpoint, instance))
     }
 }
 
@@ -139,11 +141,11 @@ fn parse_announcement(announcement: &Announcement) -> Result<(Seed, Instance), I
         return Err(Invalid::Announcement(instance.warnings.join("; ")));
     }
 
-    let seed = instance
+    let endpoint = instance
         .seed
         .clone()
         .expect("only reservations have no address");
-    Ok((seed, instance))
+    Ok((endpoint, instance))
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@
 //!   reaches only `quorate announce`. With just a process group of its own, the command would be
 //!   suspended when it reads from the terminal.
 //! - The *guard* ends the command's processes when its standard input is closed, which happens even
-//!   if `quorate announce` gets SIGKILL. Otherwise they would keep the port from the next start.
+//!   if `quorate announce` gets SIGKILL. Otherwise they would still occupy the port at the next
+//!   start.
 
 use std::ffi::OsString;
 use std::io::{self, PipeWriter};
@@ -30,7 +31,7 @@ const WITHHELD_VARIABLES: [&str; 4] = [
     "ETCDCTL_PASSWORD_FILE",
     EXIT_WITH_PARENT,
 ];
-/// How long the processes that are left over have between SIGTERM and SIGKILL.
+/// How long the command's remaining processes have between SIGTERM and SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of whether the remaining processes have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +48,7 @@ pub(super) struct Child {
     exit_code: Option<u8>,
     sigchld: unix::Signal,
     /// The pipe to the guard's standard input. Closing it makes the guard end the command.
-    _guard: PipeWriter,
+    _guard_pipe: PipeWriter,
 }
 
 impl Child {
@@ -60,7 +61,7 @@ impl Child {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 
-        let (guard_stdin, guard) = io::pipe()?;
+        let (guard_stdin, guard_pipe) = io::pipe()?;
         let pid = Pid::from_child(&helper_command(LAUNCHER_ARG)?.args(command).spawn()?);
         // The guard has its own process group, so that Ctrl-C does not end it. If it cannot be
         // started, the command is killed, because nothing else would be sure to end it.
@@ -77,7 +78,7 @@ impl Child {
             pid,
             exit_code: None,
             sigchld,
-            _guard: guard,
+            _guard_pipe: guard_pipe,
         })
     }
 
@@ -136,6 +137,7 @@ fn helper_command(role: &str) -> io::Result<Command> {
     Ok(command)
 }
 
+/// The exit code as a shell reports it.
 fn exit_code(status: WaitStatus) -> u8 {
     let signaled = status
         .terminating_signal()
@@ -145,29 +147,29 @@ fn exit_code(status: WaitStatus) -> u8 {
         .unwrap_or(u8::MAX)
 }
 
-/// Sends a signal to the process group of `leader`. Fails if all of its processes have ended.
-fn signal_group(leader: Pid, signal: Signal) -> io::Result<()> {
-    // The group does not exist until the launcher has created it.
-    let sent = rustix::process::kill_process_group(leader, signal);
-    Ok(sent.or_else(|_| rustix::process::kill_process(leader, signal))?)
+/// Sends a signal to the process group of `group_leader`. Fails if all of its processes have ended.
+fn signal_group(group_leader: Pid, signal: Signal) -> io::Result<()> {
+    // The group does not exist until the launcher has created it. Until then, signal the launcher.
+    let sent = rustix::process::kill_process_group(group_leader, signal);
+    Ok(sent.or_else(|_| rustix::process::kill_process(group_leader, signal))?)
 }
 
 /// Asks all processes of a group to end, and kills those that do not. A process counts until it has
 /// been reaped.
-fn terminate_group(leader: Pid, mut reap: impl FnMut()) {
+fn terminate_group(group_leader: Pid, mut reap: impl FnMut()) {
     let deadline = Instant::now() + KILL_TIMEOUT;
-    let mut has_processes = signal_group(leader, Signal::TERM).is_ok();
+    let mut has_processes = signal_group(group_leader, Signal::TERM).is_ok();
     while has_processes && Instant::now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
         reap();
-        has_processes = rustix::process::test_kill_process_group(leader).is_ok();
+        has_processes = rustix::process::test_kill_process_group(group_leader).is_ok();
     }
 
     if has_processes {
         tracing::warn!(
             "killing the processes of the command that have not ended within {KILL_TIMEOUT:?}"
         );
-        let _ = signal_group(leader, Signal::KILL);
+        let _ = signal_group(group_leader, Signal::KILL);
     }
 }
 
@@ -185,13 +187,16 @@ pub fn run_helper() -> Option<ExitCode> {
         return None;
     }
 
-    // To the system, group 1 means every process.
-    let leader = program_or_pid.to_str()?.parse().ok().filter(|pid| *pid > 1);
-    let leader = Pid::from_raw(leader?)?;
+    // The remaining case is the guard. It rejects the ID 1, because a signal to group 1 would reach
+    // every process.
+    let group_leader = program_or_pid.to_str()?.parse().ok().filter(|pid| *pid > 1);
+    let group_leader = Pid::from_raw(group_leader?)?;
 
     // Blocks until `quorate announce` exits, which closes the pipe.
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
-    terminate_group(leader, || ());
+    // The guard is not the parent of the command's processes, so it cannot reap them.
+    let reap_nothing = || ();
+    terminate_group(group_leader, reap_nothing);
     Some(ExitCode::SUCCESS)
 }
 

@@ -22,21 +22,20 @@ const ESTABLISHED: &str = "01";
 const SYN_RECV: &str = "03";
 const LISTEN: &str = "0A";
 
-/// Waits until `port` has no connections, but no longer than `limit`. If they cannot be seen, it
-/// waits that long.
+/// Waits until `port` has no connections, but no longer than `limit`. If the connections cannot be
+/// counted, it waits for the whole `limit`.
 pub(super) async fn wait(port: u16, limit: Duration) {
     tracing::info!("waiting up to {limit:?} for requests to finish; a second signal skips this");
 
-    let mut open = None;
+    let mut open_connections = None;
     let drained = async {
         sleep(PROPAGATION_DELAY).await;
         loop {
-            let previous = std::mem::replace(
-                &mut open,
-                count_connections(&read_socket_table().await, port),
-            );
-            // Twice, because the kernel can skip a socket while others come and go.
-            if (previous, open) == (Some(0), Some(0)) {
+            let previous = open_connections;
+            open_connections = count_connections(&read_socket_table().await, port);
+            // Require two consecutive counts of zero, because the kernel's list can omit a socket
+            // while others are opened or closed.
+            if (previous, open_connections) == (Some(0), Some(0)) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -44,7 +43,7 @@ pub(super) async fn wait(port: u16, limit: Duration) {
     };
 
     if timeout(limit, drained).await.is_err()
-        && let Some(open @ 1..) = open
+        && let Some(open @ 1..) = open_connections
     {
         tracing::info!(
             open,
@@ -59,15 +58,16 @@ async fn read_socket_table() -> String {
     read("/proc/net/tcp").await + &read("/proc/net/tcp6").await
 }
 
-/// How many clients are connected to `port`. `None` if it is not among the sockets, for example
+/// How many clients are connected to `port`. `None` if no socket listens on it, for example
 /// because it is forwarded to a container.
 fn count_connections(sockets: &str, port: u16) -> Option<usize> {
     let port = format!(":{port:04X}");
     let states = sockets.lines().filter_map(|line| {
-        // The columns are: index, local address, remote address, state.
         let mut columns = line.split_whitespace();
-        let local = columns.nth(1)?;
-        let state = columns.nth(1)?;
+        let _index = columns.next()?;
+        let local = columns.next()?;
+        let _remote = columns.next()?;
+        let state = columns.next()?;
         local.ends_with(&port).then_some(state)
     });
     let states: Vec<&str> = states.collect();
@@ -91,6 +91,7 @@ mod tests {
    3: 0100007F:1F40 0100007F:C351 06 00000000:00000000
    0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 00000000:00000000";
 
+        // The ports are hexadecimal: 1F40 is 8000, 0050 is 80, and C350 is 50000.
         assert_eq!(count_connections(sockets, 8000), Some(1));
         assert_eq!(count_connections(sockets, 80), Some(0));
         assert_eq!(count_connections(sockets, 50_000), None);

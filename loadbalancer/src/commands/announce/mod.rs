@@ -2,10 +2,10 @@
 //! balancers while it runs.
 //!
 //! To stop without losing a request, the order matters: withdraw the announcement, wait until the
-//! balancers have let go (`drain`), and only then ask the server to stop. So the server must not
-//! get a stop signal by any other way (`child`).
+//! balancers have closed their connections (`drain`), and only then ask the server to stop. The
+//! server must therefore not get a stop signal in any other way (`child`).
 //!
-//! An announcement is a leased key with the server's address. `try_keep` keeps it in the store.
+//! An announcement is a leased key with the server's address.
 
 mod args;
 mod child;
@@ -32,13 +32,14 @@ use crate::services::Instance;
 
 /// Pause between two checks of an instance that has not been healthy yet.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// When such an instance causes the first warning.
+/// How long an instance may take to become healthy before the first warning is logged.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// Time between further warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// How often, and after what pause, the announcements are read until this one is among them.
-const REPORT_ATTEMPTS_MAX: u32 = 120;
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How many times the announcement is looked for in the store, to check it for rejected paths.
+const READ_BACK_ATTEMPTS_MAX: u32 = 120;
+/// Pause before each of these attempts.
+const READ_BACK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why `quorate announce` has failed. Its command no longer runs.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +57,7 @@ pub enum Failure {
 pub struct Announcer {
     announcement: Announcement,
     /// The server's host and port.
-    seed: Seed,
+    endpoint: Seed,
     instance: Instance,
     probe: Probe,
     command: Vec<OsString>,
@@ -70,12 +71,12 @@ impl Announcer {
     /// [`Invalid`].
     pub fn new(args: Args) -> Result<Announcer, Invalid> {
         let system = rustix::system::uname();
-        let (announcement, seed, instance) =
+        let (announcement, endpoint, instance) =
             args.build_announcement(&system.nodename().to_string_lossy())?;
 
         Ok(Announcer {
             announcement,
-            seed,
+            endpoint,
             instance,
             probe: Probe::new(args.probe)?,
             command: args.command,
@@ -104,6 +105,7 @@ impl Announcer {
         Ok(code?)
     }
 
+    /// Announces the running command, and stops it gracefully on a signal. Returns its exit code.
     async fn supervise(
         &self,
         client: Client,
@@ -117,7 +119,7 @@ impl Announcer {
         // Let requests finish, unless the command exits or a second signal arrives.
         if was_announced && matches!(event, Some(SupervisorEvent::Stop(_))) {
             tokio::select! {
-                () = drain::wait(self.seed.port, self.drain_timeout) => {}
+                () = drain::wait(self.endpoint.port, self.drain_timeout) => {}
                 next = next_event(child, signals) => event = Some(next),
             }
         }
@@ -128,7 +130,7 @@ impl Announcer {
                 // Like a terminal, send SIGINT to all processes. A shell script does not act on it
                 // until the program that it runs has ended.
                 Signal::INT => child.signal_all(signal),
-                // A server with workers stops them in its own order.
+                // SIGTERM goes only to the main process, which stops its workers in its own order.
                 _ => child.signal(signal),
             }
         }
@@ -145,8 +147,8 @@ impl Announcer {
     /// Announces the instance from when it is healthy until `stop` resolves. Returns whether it has
     /// been healthy.
     ///
-    /// From then on its health is for the balancers to judge, which need to know the instance to
-    /// show that it is down.
+    /// The announcement stays if the instance becomes unhealthy later. The balancers check it
+    /// themselves, and can show it as down only while they know it.
     async fn announce(
         &self,
         client: Client,
@@ -158,22 +160,23 @@ impl Announcer {
             () = self.wait_until_healthy() => {}
         }
 
-        // This never completes, so that only `try_keep` ends the `select!`.
-        let report = async {
+        // `try_keep` writes the announcement and renews its lease until `stop` resolves. The other
+        // branch never completes, so that only `try_keep` ends the `select!`.
+        let log_warnings = async {
             self.warn_about_rejected_paths(&client).await;
             std::future::pending().await
         };
         tokio::select! {
             result = Box::pin(self.announcement.try_keep(client.clone(), stop)) => result.map(|()| true),
-            never = Box::pin(report) => never,
+            never = Box::pin(log_warnings) => never,
         }
     }
 
     /// Warns if another service has one of the paths. The store accepts the announcement anyway,
-    /// and only balancers would say so.
+    /// so the conflict would otherwise be reported only by the balancers.
     async fn warn_about_rejected_paths(&self, client: &Client) {
-        for _ in 0..REPORT_ATTEMPTS_MAX {
-            sleep(REPORT_INTERVAL).await;
+        for _ in 0..READ_BACK_ATTEMPTS_MAX {
+            sleep(READ_BACK_INTERVAL).await;
             match fetch_warnings(client, self.announcement.key()).await {
                 Ok(Some(problems)) => {
                     for problem in problems {
@@ -181,7 +184,8 @@ impl Announcer {
                     }
                     return;
                 }
-                // The user of a service need not be allowed to read the other services.
+                // The error is permanent, for example because this user may not read the keys of
+                // other services.
                 Err(error) if error.is_refusal() => return,
                 // The announcement is not in the store yet, or the store is unavailable.
                 Ok(None) | Err(_) => {}
@@ -191,12 +195,12 @@ impl Announcer {
 
     async fn wait_until_healthy(&self) {
         let mut warn_at = Instant::now() + FIRST_WARNING_DELAY;
-        while let Err(check) = self.probe.check(&self.seed, &self.instance).await {
+        while let Err(failure) = self.probe.check(&self.endpoint, &self.instance).await {
             if Instant::now() >= warn_at {
                 warn_at = Instant::now() + WARNING_INTERVAL;
-                let address = self.seed.url();
+                let address = self.endpoint.url();
                 tracing::warn!(
-                    "not announced yet, because {address} does not pass its health check: {check}"
+                    "not announced yet, because {address} does not pass its health check: {failure}"
                 );
             }
             sleep(CHECK_INTERVAL).await;

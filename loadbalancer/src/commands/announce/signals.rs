@@ -20,20 +20,22 @@ const HANDLED_SIGNALS: [Signal; 7] = [
 
 pub(super) struct SignalListener {
     streams: Vec<(Signal, unix::Signal)>,
-    /// Completes when the parent process exits, if this process is tied to it, which counts as
-    /// SIGTERM. It also completes on the first SIGTERM or SIGINT, so it becomes `None` after
-    /// either, and that signal is not reported twice.
+    /// Completes when the parent process exits, if this process was started to exit with it. That
+    /// is reported as SIGTERM.
+    ///
+    /// The future also completes on SIGTERM or SIGINT. It is set to `None` after the first of them,
+    /// so that the signal is not reported twice.
     parent_exit: Option<BoxFuture<'static, ()>>,
 }
 
 impl SignalListener {
     pub(super) fn listen() -> io::Result<SignalListener> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let process_status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mut streams = Vec::new();
         for signal in HANDLED_SIGNALS {
             // `nohup` makes this process ignore SIGHUP, and the command inherits that. With a
             // handler here, the command would get the default action instead.
-            if signal == Signal::HUP && is_ignored(&status, signal) {
+            if signal == Signal::HUP && is_ignored(&process_status, signal) {
                 continue;
             }
             streams.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
@@ -66,7 +68,8 @@ impl SignalListener {
         signal
     }
 
-    /// Waits for a signal that ends this process if there is no command to pass it on to.
+    /// Waits for SIGTERM, SIGINT, SIGHUP or SIGQUIT, and ignores the other signals. This is used if
+    /// there is no command to pass signals on to.
     pub(super) async fn wait_for_termination(&mut self) {
         while matches!(
             self.next().await,
@@ -79,5 +82,6 @@ impl SignalListener {
 fn is_ignored(status: &str, signal: Signal) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    // The mask has one bit per signal, and its lowest bit stands for signal 1.
     mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
