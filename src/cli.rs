@@ -117,8 +117,9 @@ const CLIENT: &str = "kv-client";
 /// The name of a link that behaves like etcd's client.
 const ETCDCTL: &str = "etcdctl";
 
-/// The arguments of this process, starting with the command that its name stands for.
-fn process_arguments() -> Vec<OsString> {
+/// The arguments of this process. If it was called through one of the [`SERVER_LINKS`], the link's
+/// command is inserted after the program name.
+fn arguments_with_implied_command() -> Vec<OsString> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let wants_completion = arguments.get(1).is_some_and(|word| word == "completion");
     // `completion` stays the command under every name, because the servers have no such subcommand.
@@ -139,7 +140,7 @@ fn server_link(arguments: &[OsString]) -> Option<(&'static str, &'static str)> {
 
 /// Whether this program was called through a link named `etcdctl`.
 pub(crate) fn is_etcdctl() -> bool {
-    is_invoked_as(&process_arguments(), ETCDCTL)
+    is_invoked_as(&arguments_with_implied_command(), ETCDCTL)
 }
 
 fn is_invoked_as(arguments: &[OsString], name: &str) -> bool {
@@ -159,7 +160,7 @@ pub(crate) enum Invocation {
 
 /// Parses this process's arguments. Prints help and errors, and then exits.
 pub(crate) fn parse() -> Invocation {
-    let mut arguments = process_arguments();
+    let mut arguments = arguments_with_implied_command();
     if let Some(link) = link_name_if_version_requested(&arguments) {
         outln!("{link} {}", version::text());
         std::process::exit(0);
@@ -169,7 +170,7 @@ pub(crate) fn parse() -> Invocation {
     // `kv-client` has only the client's commands. `etcdctl` also accepts ours, but shows the
     // client's help.
     if program != CLIENT {
-        move_command_to_front(&mut arguments);
+        move_command_before_client_flags(&mut arguments);
     }
 
     let wants_help = arguments
@@ -213,7 +214,8 @@ fn parse_client_command(program: &str, arguments: &[OsString]) -> Cli {
         error = with_safe_suggestions(full_error, &full_parser(), &arguments[1..]);
     }
 
-    // If the invalid command is a restore, keep nodes from starting on its empty directory.
+    // If the invalid command is `snapshot restore`, its target directory is marked as an unfinished
+    // restore. Otherwise a node that is started there would come up without data.
     Cli::mark_rejected_restore(arguments);
     usage::print_and_exit(&current_command(), &error)
 }
@@ -221,7 +223,7 @@ fn parse_client_command(program: &str, arguments: &[OsString]) -> Cli {
 /// The commands and flags that a shell should complete for the name under which this program was
 /// called.
 pub(crate) fn completion_parser() -> Command {
-    let arguments = process_arguments();
+    let arguments = arguments_with_implied_command();
     if let Some(name) = client_link_name(&arguments) {
         return Cli::parser(name);
     }
@@ -242,10 +244,13 @@ pub(crate) fn completion_parser() -> Command {
     )
 }
 
-/// The name of the link, if it is asked for its version. Its subcommand has no such flag, except
-/// for a node, which answers like etcd.
+/// The name of the server link, if the command line is like `webapp --version`.
+///
+/// The caller must print the version itself, because subcommands have no `--version` flag. A node
+/// is excluded, because it prints its version in etcd's format.
 fn link_name_if_version_requested(arguments: &[OsString]) -> Option<&'static str> {
     let (name, command) = server_link(arguments)?;
+    // The program name and the link's command come first.
     let flag = arguments.get(2)?;
     let wants_version = flag == "--version" || flag == "-V";
     (wants_version && command != NODE).then_some(name)
@@ -253,7 +258,7 @@ fn link_name_if_version_requested(arguments: &[OsString]) -> Option<&'static str
 
 /// Moves a command of [`COMMANDS_WITH_CLIENT_FLAGS`] to the front. As with the client's commands,
 /// these flags can come before it.
-fn move_command_to_front(arguments: &mut [OsString]) {
+fn move_command_before_client_flags(arguments: &mut [OsString]) {
     for index in 2..arguments.len() {
         if !COMMANDS_WITH_CLIENT_FLAGS
             .iter()
@@ -262,7 +267,8 @@ fn move_command_to_front(arguments: &mut [OsString]) {
             continue;
         }
 
-        // The word could also be a value, or a key.
+        // The word could also be the value of a flag, or a key. It is the command only if the words
+        // before it parse as complete flags, without another command.
         let preceding = Cli::parser(PROGRAM).try_get_matches_from(&arguments[..index]);
         if preceding.is_ok_and(|matches| matches.subcommand().is_none()) {
             arguments[1..=index].rotate_right(1);
@@ -289,7 +295,7 @@ fn translate_node_arguments(
     arguments: &[OsString],
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<OsString>> {
-    let (prefix, node_flags) = arguments.split_at(2);
+    let (program_and_command, node_flags) = arguments.split_at(2);
     if node_flags
         .iter()
         .any(|word| word == "--version" || word == "-version")
@@ -305,15 +311,15 @@ fn translate_node_arguments(
     let node_flags = like_etcd::translate(
         &current_command(),
         node_flags.to_vec(),
-        read_variable,
+        read_nonblank_variable,
         |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX),
         &mut |warning| warnings.push(warning),
     )?;
-    Ok([prefix, &node_flags].concat())
+    Ok([program_and_command, &node_flags].concat())
 }
 
 /// Reads an environment variable of a node. As in etcd, an empty one counts as missing.
-fn read_variable(name: &str) -> Option<String> {
+fn read_nonblank_variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name)?.to_string_lossy().into_owned();
     // A name of only spaces or quotes is kept, because a data directory may be named after it.
     let is_node_name = name == "ETCD_NAME" && !value.is_empty();
@@ -349,14 +355,12 @@ fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> Mai
     #[cfg(feature = "demo")]
     let parser = with_fault_help(parser, &arguments);
 
-    let result = settings::matches(
-        parser,
-        &arguments,
-        // Selects the flags whose values are cleaned. A node needs its name as it is written, to
-        // find the directory that a release before 0.1.2 has named after it.
-        |arg: &Arg| !(is_node && arg.get_id() == "name"),
-        &mut |warning| warnings.push(warning),
-    );
+    // Normalization removes spaces and quotes around values. A node needs its name as it is
+    // written, to find the directory that a release before 0.1.2 has named after it.
+    let should_normalize = |arg: &Arg| !(is_node && arg.get_id() == "name");
+    let result = settings::matches(parser, &arguments, should_normalize, &mut |warning| {
+        warnings.push(warning)
+    });
     let matches = match result {
         Ok(matches) => matches,
         Err(error) => {
@@ -392,7 +396,10 @@ fn with_fault_help(parser: Command, arguments: &[OsString]) -> Command {
 /// The subcommand that this process runs, or the whole command if it is not one of ours.
 pub(crate) fn current_command() -> Command {
     let parser = MainCli::command();
-    let word = process_arguments().into_iter().nth(1).unwrap_or_default();
+    let word = arguments_with_implied_command()
+        .into_iter()
+        .nth(1)
+        .unwrap_or_default();
     parser.find_subcommand(word).cloned().unwrap_or(parser)
 }
 
@@ -400,11 +407,11 @@ pub(crate) fn current_command() -> Command {
 pub(crate) fn full_parser() -> Command {
     let client = Cli::parser(PROGRAM);
     let main_parser = kv_cli::without_empty_variables(MainCli::command());
-    let about_client =
+    let with_client_heading =
         |text: &str| format!("For the client's commands, such as get, put and status:\n\n{text}");
     let mut parser = main_parser
-        .after_help(about_client(kv_cli::after_help()))
-        .after_long_help(about_client(&kv_cli::after_long_help(PROGRAM)));
+        .after_help(with_client_heading(kv_cli::after_help()))
+        .after_long_help(with_client_heading(&kv_cli::after_long_help(PROGRAM)));
 
     for subcommand in client.get_subcommands() {
         let name = subcommand.get_name();
@@ -504,7 +511,7 @@ mod tests {
     fn the_clients_flags_can_come_before_our_commands_that_have_them() {
         let reorder = |line: &str| {
             let mut words: Vec<_> = line.split(' ').map(OsString::from).collect();
-            move_command_to_front(&mut words);
+            move_command_before_client_flags(&mut words);
             words.join(" ".as_ref())
         };
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_process::{errln, outln};
 use kv_tls::ClientTls;
+use kv_tls::secrets::hide as redact_secrets;
 
 use crate::http_client::get;
 
@@ -47,7 +48,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
             }
         }
         Err(error) => {
-            errln!("{}", kv_tls::secrets::hide(&format!("{url}: {error:#}")));
+            errln!("{}", redact_secrets(&format!("{url}: {error:#}")));
             ExitCode::FAILURE
         }
     }

@@ -1,5 +1,5 @@
-//! Prints the container image's scripts for the Dockerfile, whose context may contain only this
-//! binary.
+//! Prints the shell scripts of the container image. The Dockerfile extracts them from this binary,
+//! because its build context may contain no other file.
 
 use std::{env, process::ExitCode};
 

@@ -24,12 +24,13 @@ mod version;
 use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
-use kv_cli::internals::BUILD_WARNING;
+use kv_cli::internals::BUILD_WARNING as UNOPTIMIZED_BUILD_WARNING;
 use kv_node::cli::LogArgs;
 use kv_process::{
-    child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline,
-    log as start_client_log, log_level,
+    child::EXIT_WITH_PARENT, errln, internals::configured_threads,
+    lifeline::shutdown as shutdown_signal, log as start_client_log, log_level,
 };
+use loadbalancer::commands::announce::run_helper as run_announce_helper_if_requested;
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, MainCommand, ServerArgs};
@@ -39,9 +40,9 @@ use usage::UsageError;
 const MAIN_THREAD_ONLY: usize = 0;
 
 fn main() -> ExitCode {
-    // Two internal modes bypass the parser: the helper process of `quorate announce`, and the
-    // scripts for the container image.
-    if let Some(code) = loadbalancer::commands::announce::run_helper() {
+    // Two internal modes bypass the parser: the helper processes that `quorate announce` starts,
+    // and the scripts for the container image.
+    if let Some(code) = run_announce_helper_if_requested() {
         return code;
     }
     if let Some(code) = image_scripts::print_if_requested() {
@@ -82,7 +83,7 @@ fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<u
             1 => Some(MAIN_THREAD_ONLY),
             threads => Some(threads),
         },
-        // An announcer runs beside every instance of a service, and it mostly waits.
+        // `quorate announce` runs beside every instance of a service, and it mostly waits.
         MainCommand::Announce(_) => Some(MAIN_THREAD_ONLY),
         _ => None,
     }
@@ -107,8 +108,7 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
 async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
     // Catch signals first, so that none is lost.
     let signal = if should_catch_signals(&command) {
-        // Completes once this process is asked to stop.
-        Some(lifeline::shutdown()?)
+        Some(shutdown_signal()?)
     } else {
         None
     };
@@ -129,8 +129,7 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
     match command {
         #[cfg(feature = "demo")]
         MainCommand::Demo(args) => {
-            // Only an unoptimized build has this warning.
-            if let Some(warning) = BUILD_WARNING {
+            if let Some(warning) = UNOPTIMIZED_BUILD_WARNING {
                 errln!("note: {warning}");
             }
             return demo::run(args, shutdown_or_output_closed(shutdown)).await;
@@ -178,7 +177,8 @@ fn should_catch_signals(command: &MainCommand) -> bool {
     match command {
         // These can prompt for a confirmation or a password, and Ctrl-C must end the prompt.
         MainCommand::Recover(_) | MainCommand::Announce(_) | MainCommand::Services(_) => false,
-        // Salvage, which backs up a damaged data directory, never yields, and is safe to interrupt.
+        // Salvage blocks without awaiting, so it would never notice a caught signal. It is safe to
+        // interrupt.
         MainCommand::Salvage(_) => false,
         _ => true,
     }
@@ -199,7 +199,7 @@ fn start_node_log(args: &kv_node::cli::Args, warnings: Vec<String>) -> anyhow::R
     start_log(&args.log_level, |_| args.log_filter(), &args.log, warnings)?;
 
     // The demo sets this variable for its children, and prints the warning once for all of them.
-    if let Some(warning) = BUILD_WARNING
+    if let Some(warning) = UNOPTIMIZED_BUILD_WARNING
         && std::env::var_os(EXIT_WITH_PARENT).is_none()
     {
         tracing::warn!("{warning}");

@@ -1,5 +1,5 @@
-//! `quorate announce` and `quorate services`: the balancer's commands, with the flags, tables and
-//! errors of the client's.
+//! `quorate announce` and `quorate services`: the `loadbalancer` crate implements them, and this
+//! module gives them the same flags, tables and error messages as the client's commands.
 //!
 //! An *announcement* is a leased key that tells balancers the address of one instance of a service.
 //! A service can also *reserve* URL paths, which then belong to it even while it has no instance.
@@ -7,8 +7,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
-use kv_cli::{WriteOut, extension, internals::Global};
-use kv_process::{errln, output::print, plain};
+use kv_cli::{WriteOut, extension::table as format_table, internals::Global as ClientFlags};
+use kv_process::{errln, output::print, plain::json as escape_controls_in_json};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
 use loadbalancer::commands::{Probe, ProbeArgs};
@@ -38,33 +38,40 @@ pub(crate) struct WithClientFlags<A: clap::Args> {
     #[command(flatten)]
     args: A,
     #[command(flatten)]
-    global: Global,
+    global: ClientFlags,
 }
 
 /// Runs `quorate announce`.
 pub(crate) async fn announce(
-    WithClientFlags { args, mut global }: WithClientFlags<announce::Args>,
+    WithClientFlags {
+        args,
+        global: mut client_flags,
+    }: WithClientFlags<announce::Args>,
 ) -> anyhow::Result<ExitCode> {
     let announcer = Announcer::new(args).map_err(|error| UsageError(error.into()))?;
-    let client = match global.client().await {
+    let client = match client_flags.client().await {
         Ok(client) => client,
+        // The error has already been printed.
         Err(exit_code) => return Ok(exit_code.into()),
     };
 
     match Box::pin(announcer.run(client)).await {
         Ok(code) => Ok(code.into()),
         // `report` prints the error and returns its exit code.
-        Err(Failure::Refused(error)) => Ok(global.report(error).into()),
+        Err(Failure::Refused(error)) => Ok(client_flags.report(error).into()),
         Err(failure) => Err(failure.into()),
     }
 }
 
 /// Runs `quorate services`.
 pub(crate) async fn list(
-    WithClientFlags { args, mut global }: WithClientFlags<ProbeArgs>,
+    WithClientFlags {
+        args,
+        global: mut client_flags,
+    }: WithClientFlags<ProbeArgs>,
 ) -> anyhow::Result<ExitCode> {
     if matches!(
-        global.write_out,
+        client_flags.write_out,
         Some(WriteOut::Fields | WriteOut::Protobuf)
     ) {
         return Err(
@@ -73,21 +80,23 @@ pub(crate) async fn list(
     }
 
     let probe = Probe::new(args).map_err(|error| UsageError(error.into()))?;
-    let client = match global.client().await {
+    let client = match client_flags.client().await {
         Ok(client) => client,
+        // The error has already been printed.
         Err(exit_code) => return Ok(exit_code.into()),
     };
     let listing = match Box::pin(services::list(&client, &probe)).await {
         Ok(listing) => listing,
-        Err(error) => return Ok(global.report(error).into()),
+        Err(error) => return Ok(client_flags.report(error).into()),
     };
 
-    let text = match global.write_out {
-        Some(WriteOut::Json) => plain::json(&serde_json::to_string(&listing)?) + "\n",
+    let text = match client_flags.write_out {
+        Some(WriteOut::Json) => escape_controls_in_json(&serde_json::to_string(&listing)?) + "\n",
         _ => format_listing(&listing),
     };
     print(text).context("cannot write to standard output")?;
-    if listing.more {
+    let is_truncated = listing.more;
+    if is_truncated {
         errln!("warning: only the first {KEYS_MAX} keys below services/ are listed");
     }
     Ok(ExitCode::SUCCESS)
@@ -97,7 +106,7 @@ fn format_listing(listing: &Listing) -> String {
     let mut text = if listing.services.is_empty() {
         "no services are announced\n".to_owned()
     } else {
-        extension::table(
+        format_table(
             ["SERVICE", "INSTANCE", "ADDRESS", "PATHS", "HEALTH", "CHECK"],
             listing.services.iter().flat_map(service_rows),
         )
@@ -112,7 +121,7 @@ fn format_listing(listing: &Listing) -> String {
     let warnings = listing.warnings.iter().map(|problem| row(problem, ""));
     let problems: Vec<_> = rejected.chain(warnings).collect();
     if !problems.is_empty() {
-        text = text + "\n" + &extension::table(["KEY", "PROBLEM"], problems);
+        text = text + "\n" + &format_table(["KEY", "PROBLEM"], problems);
     }
     text
 }

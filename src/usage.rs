@@ -7,8 +7,9 @@ use std::{
 
 use clap::Command;
 use kv_node::RunError;
-use kv_process::words::with_causes;
-use kv_tls::secrets;
+use kv_process::plain::plain as escape_control_characters;
+use kv_process::words::with_causes as format_with_causes;
+use kv_tls::secrets::hide as redact_secrets;
 
 /// Exit code for an invalid command line, the same as clap's.
 pub(crate) const EXIT_CODE: u8 = 2;
@@ -20,9 +21,10 @@ pub(crate) struct UsageError(pub(crate) anyhow::Error);
 
 /// Prints clap's error message, or the help that was requested, and ends the process.
 pub(crate) fn print_and_exit(command: &Command, error: &clap::Error) -> ! {
-    // clap repeats what it refuses, which may be a key or a URL with a password.
+    // clap's message quotes the invalid argument, which may be a private key or a URL with a
+    // password.
     let text = error.to_string();
-    let redacted = secrets::hide(&error.to_string());
+    let redacted = redact_secrets(&error.to_string());
     if error.use_stderr() && redacted != text {
         write_stderr(&format!("{}\n", redacted.trim_end()))
     } else {
@@ -37,16 +39,17 @@ pub(crate) fn print_and_exit(command: &Command, error: &clap::Error) -> ! {
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report_error(command: &Command, error: &anyhow::Error) -> ExitCode {
-    let text = secrets::hide(&with_causes(error.as_ref()));
+    let text = redact_secrets(&format_with_causes(error.as_ref()));
     // Escape control characters line by line, because some errors list one problem per line.
     let text = text
         .split('\n')
-        .map(kv_process::plain::plain)
+        .map(escape_control_characters)
         .collect::<Vec<_>>()
         .join("\n");
 
     let report = format!("{text}\n{}", environment_notes(command, &text));
-    if !crate::logging::log_failure(report.trim_end()) {
+    let is_on_stderr = crate::logging::log_exit_reason(report.trim_end());
+    if !is_on_stderr {
         write_stderr(&format!("error: {report}"));
     }
 

@@ -1,8 +1,9 @@
-//! Finds variables that look like settings but have no effect.
+//! Finds environment variables that look like settings but have no effect.
 
 use anyhow::ensure;
 use clap::Command;
 use kv_node::cli::like_etcd;
+use kv_process::settings::variable_names as names_in_environment;
 use kv_process::{child::EXIT_WITH_PARENT, settings};
 
 /// Our variables that belong to no flag. The last one is for the build, whose environment
@@ -28,29 +29,31 @@ pub(crate) fn unknown_variables_warning(
         return None;
     }
 
-    let known: Vec<_> = root.get_subcommands().flat_map(flag_variables).collect();
-    let mut names = settings::variable_names("QUORATE_");
-    names.retain(|name| !known.contains(name) && !VARIABLES_WITHOUT_FLAG.contains(&name.as_str()));
+    let supported: Vec<_> = root.get_subcommands().flat_map(flag_variables).collect();
+    let mut unknown = names_in_environment("QUORATE_");
+    unknown.retain(|name| {
+        !supported.contains(name) && !VARIABLES_WITHOUT_FLAG.contains(&name.as_str())
+    });
 
     suggestions.extend(VARIABLES_WITHOUT_FLAG.map(str::to_owned));
     if is_node {
         suggestions.extend(like_etcd::variables(running));
     }
-    format_warning("Quorate", &names, &suggestions)
+    format_warning("Quorate", &unknown, &suggestions)
 }
 
-/// Adds a warning about `ETCD_…` variables that set nothing.
+/// Adds a warning about `ETCD_…` variables that have no effect.
 ///
 /// # Errors
-/// If one that sets something is not UTF-8.
+/// If the value of a supported variable is not UTF-8.
 pub(crate) fn check_etcd_variables(
     node: &Command,
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let mut known = like_etcd::variables(node);
-    let names = settings::variable_names("ETCD_");
+    let mut supported = like_etcd::variables(node);
+    let names = names_in_environment("ETCD_");
     let (used, unknown): (Vec<_>, Vec<_>) =
-        names.into_iter().partition(|name| known.contains(name));
+        names.into_iter().partition(|name| supported.contains(name));
 
     for name in used {
         ensure!(
@@ -59,8 +62,8 @@ pub(crate) fn check_etcd_variables(
         );
     }
 
-    known.extend(flag_variables(node));
-    warnings.extend(format_warning("etcd", &unknown, &known));
+    supported.extend(flag_variables(node));
+    warnings.extend(format_warning("etcd", &unknown, &supported));
     Ok(())
 }
 
@@ -72,14 +75,14 @@ fn flag_variables(command: &Command) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-fn format_warning(program: &str, unknown: &[String], known: &[String]) -> Option<String> {
+fn format_warning(program: &str, unknown: &[String], suggestions: &[String]) -> Option<String> {
     if unknown.is_empty() {
         return None;
     }
 
     let mut names = Vec::new();
     for name in unknown {
-        names.push(match settings::similar_variable(name, known) {
+        names.push(match settings::similar_variable(name, suggestions) {
             Some(similar) => format!("{} (did you mean {similar}?)", name.escape_debug()),
             None => name.escape_debug().to_string(),
         });

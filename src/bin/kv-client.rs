@@ -1,7 +1,7 @@
-//! `kv-client` for `cargo build` and `cargo install`, which cannot make links: runs the `quorate`
-//! beside it under this name.
+//! A wrapper that runs the `quorate` binary in its own directory under the name `kv-client`.
 //!
-//! A client of its own would take minutes to link.
+//! It takes the place of a symbolic link, which `cargo build` and `cargo install` cannot create. A
+//! separate client binary would take minutes to link.
 
 use std::env;
 use std::io::{self, Write};

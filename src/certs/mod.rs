@@ -27,7 +27,8 @@ use self::scope::RenewalScope;
 use self::staged::StagedFiles;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Short enough for browsers, and renewal is due on the same date every year.
+/// The validity of certificates. Browsers reject long-lived ones, and with one year, renewal is due
+/// on the same date every year.
 const CERTIFICATE_DAYS: u32 = 365;
 const CA_DAYS: u32 = 10 * 365;
 /// New certificates are valid from this long ago, for machines whose clock is slow.
@@ -35,6 +36,10 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// The hosts under which every server can be reached on its own machine.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The permissions of files that contain keys or passwords.
+const SECRET_FILE_MODE: u32 = 0o600;
+const CERTIFICATE_FILE_MODE: u32 = 0o644;
 
 /// The flags of each program, with their files. A flag without a file is a switch.
 type TlsFlags = &'static [(&'static str, &'static str)];
@@ -90,7 +95,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let words = std::iter::once(program.to_owned()).chain(certs.arguments(flags));
         wrap_command(&words.collect::<Vec<_>>())
     };
-    let (bundle, password) = bundle_files(&certs.dir, "user-root");
+    let (bundle_path, password_path) = pkcs12_and_password_paths(&certs.dir, "user-root");
 
     outln!(
         "{summary}\n\
@@ -109,8 +114,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             "quorate get greeting --endpoints https://NODE:2379",
             ADMINISTRATOR_FLAGS
         ),
-        bundle.display(),
-        password.display(),
+        bundle_path.display(),
+        password_path.display(),
     );
     Ok(())
 }
@@ -126,9 +131,10 @@ fn wrap_command(words: &[String]) -> String {
         // The first item is one of our commands, with a space that must not be quoted.
         let word = if index == 0 { word.as_str() } else { &quoted };
 
-        let value = words.get(index + 1).filter(|next| !next.starts_with("--"));
-        let length = 1 + word.len() + value.map_or(0, |value| 1 + value.len());
-        if word.starts_with("--") && column + length > COLUMNS {
+        let flag_value = words.get(index + 1).filter(|next| !next.starts_with("--"));
+        // Each word is preceded by a space.
+        let length_with_value = 1 + word.len() + flag_value.map_or(0, |value| 1 + value.len());
+        if word.starts_with("--") && column + length_with_value > COLUMNS {
             text.push_str(" \\\n   ");
             column = 3;
         }
@@ -166,9 +172,10 @@ fn parse_user(text: &str) -> Result<String, String> {
 pub(crate) struct Certs {
     dir: PathBuf,
     hosts: Vec<String>,
-    /// The names of the certificates that were issued, and of those that were left unchanged.
+    /// The names of the certificates that this run has issued.
     issued: Vec<String>,
-    kept: Vec<String>,
+    /// The names of the existing certificates that this run has not replaced.
+    not_renewed: Vec<String>,
 }
 
 impl Certs {
@@ -184,22 +191,22 @@ impl Certs {
     ) -> anyhow::Result<Certs> {
         private::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let has_cas = cert_path(dir, "client-ca").exists() && cert_path(dir, "peer-ca").exists();
-        let client_ca = CertificateAuthority::open(dir, "client-ca")?;
-        let peer_ca = CertificateAuthority::open(dir, "peer-ca")?;
+        let client_ca = CertificateAuthority::open_or_create(dir, "client-ca")?;
+        let peer_ca = CertificateAuthority::open_or_create(dir, "peer-ca")?;
 
-        let known_hosts = read_hosts(&dir.join("server.pem"))?;
-        let known_users = list_users(dir)?;
+        let existing_hosts = read_hosts(&dir.join("server.pem"))?;
+        let existing_users = list_users(dir)?;
         // A new CA does not vouch for the existing certificates, so all of them are replaced.
         let scope = if has_cas {
-            RenewalScope::new(hosts, users, &known_hosts, &known_users)
+            RenewalScope::new(hosts, users, &existing_hosts, &existing_users)
         } else {
             RenewalScope::All
         };
-        let hosts = merge_hosts(&known_hosts, hosts);
-        let users = merge_users(&known_users, users)?;
+        let hosts = merge_hosts(&existing_hosts, hosts);
+        let users = merge_users(&existing_users, users)?;
 
         // The issuer, name, user and hosts of each certificate.
-        let mut leaves = vec![
+        let mut leaf_certificates = vec![
             // The server certificate is also a client certificate, because etcd's servers connect
             // to themselves.
             (&client_ca, "server".to_owned(), None, hosts.as_slice()),
@@ -209,18 +216,18 @@ impl Certs {
             (&client_ca, "client".to_owned(), None, &[]),
         ];
         for user in &users {
-            leaves.push((&client_ca, format!("user-{user}"), Some(user.as_str()), &[]));
+            leaf_certificates.push((&client_ca, format!("user-{user}"), Some(user.as_str()), &[]));
         }
 
         let mut staged = StagedFiles::default();
         let mut issued = Vec::new();
-        let mut kept = Vec::new();
-        for (authority, name, user, hosts) in leaves {
+        let mut not_renewed = Vec::new();
+        for (authority, name, user, hosts) in leaf_certificates {
             if scope.includes(user, hosts) || !cert_path(dir, &name).exists() {
                 authority.issue(&mut staged, &name, user, hosts)?;
                 issued.push(name);
             } else {
-                kept.push(name);
+                not_renewed.push(name);
             }
         }
         staged.commit()?;
@@ -229,7 +236,7 @@ impl Certs {
             dir: dir.to_owned(),
             hosts,
             issued,
-            kept,
+            not_renewed,
         })
     }
 
@@ -237,7 +244,7 @@ impl Certs {
     fn summary(&self) -> anyhow::Result<String> {
         let dir = self.dir.display();
         let last_day = self.last_valid_day(&self.issued)?;
-        if self.kept.is_empty() {
+        if self.not_renewed.is_empty() {
             return Ok(format!(
                 "{dir} contains certificates valid until {last_day} for {}.",
                 self.hosts.join(", ")
@@ -248,7 +255,7 @@ impl Certs {
             "{dir} contains new certificates valid until {last_day}: {}.pem.\n\
              The others were not renewed. The first of them expires on {}.",
             self.issued.join(".pem, "),
-            self.last_valid_day(&self.kept)?
+            self.last_valid_day(&self.not_renewed)?
         ))
     }
 
@@ -312,11 +319,16 @@ impl Certs {
 
     /// The TLS settings of an administrator.
     pub(crate) fn administrator_tls(&self) -> kv_client::Tls {
-        let file = |index: usize| Some(self.dir.join(ADMINISTRATOR_FLAGS[index].1));
+        let file_of = |wanted: &str| {
+            let (_, file) = ADMINISTRATOR_FLAGS
+                .iter()
+                .find(|(flag, _)| *flag == wanted)?;
+            Some(self.dir.join(file))
+        };
         kv_client::Tls {
-            ca: file(0),
-            cert: file(1),
-            key: file(2),
+            ca: file_of("--cacert"),
+            cert: file_of("--cert"),
+            key: file_of("--key"),
             insecure_skip_verify: false,
         }
     }
@@ -330,8 +342,7 @@ struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Opens the CA with this name. Creates it if it does not exist.
-    fn open(dir: &Path, name: &str) -> anyhow::Result<CertificateAuthority> {
+    fn open_or_create(dir: &Path, name: &str) -> anyhow::Result<CertificateAuthority> {
         let cert = cert_path(dir, name);
         let key = key_path(dir, name);
         if !cert.exists() && !key.exists() {
@@ -374,6 +385,7 @@ impl CertificateAuthority {
             Some(&format!("Quorate {name}")),
             SystemTime::now() + DAY * CA_DAYS,
         );
+        // A path length of 0 forbids intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
@@ -382,7 +394,8 @@ impl CertificateAuthority {
         staged.commit()
     }
 
-    /// Issues a certificate to hosts, or to a user, who also gets it for a browser.
+    /// Issues a certificate for hosts or for a user. A user also gets a PKCS #12 file, which
+    /// browsers can import.
     fn issue(
         &self,
         staged: &mut StagedFiles,
@@ -416,10 +429,10 @@ impl CertificateAuthority {
                 key.serialized_der(),
             )
             .with_context(|| format!("cannot encrypt the key of {user}"))?;
-            let (file, password) = bundle_files(&self.dir, name);
-            staged.write(&file, bundle.der, 0o600)?;
-            // Not printed, because the output ends up in logs.
-            staged.write(&password, bundle.password + "\n", 0o600)?;
+            let (bundle_path, password_path) = pkcs12_and_password_paths(&self.dir, name);
+            staged.write(&bundle_path, bundle.der, SECRET_FILE_MODE)?;
+            // The password is not printed, because the output ends up in logs.
+            staged.write(&password_path, bundle.password + "\n", SECRET_FILE_MODE)?;
         }
         Ok(())
     }
@@ -449,7 +462,7 @@ fn key_path(dir: &Path, name: &str) -> PathBuf {
 }
 
 /// The PKCS #12 file of a user, and the file with its password.
-fn bundle_files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+fn pkcs12_and_password_paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (
         dir.join(format!("{name}.p12")),
         dir.join(format!("{name}.password")),
@@ -463,14 +476,18 @@ fn stage_cert_and_key(
     certificate: &rcgen::Certificate,
     key: &KeyPair,
 ) -> anyhow::Result<()> {
-    staged.write(&key_path(dir, name), key.serialize_pem(), 0o600)?;
-    staged.write(&cert_path(dir, name), certificate.pem(), 0o644)
+    staged.write(&key_path(dir, name), key.serialize_pem(), SECRET_FILE_MODE)?;
+    staged.write(
+        &cert_path(dir, name),
+        certificate.pem(),
+        CERTIFICATE_FILE_MODE,
+    )
 }
 
-/// The local, known and requested hosts, in this order and without duplicates.
-fn merge_hosts(known: &[String], requested: &[String]) -> Vec<String> {
+/// The local, existing and requested hosts, in this order and without duplicates.
+fn merge_hosts(existing: &[String], requested: &[String]) -> Vec<String> {
     let mut hosts: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
-    for host in known.iter().chain(requested) {
+    for host in existing.iter().chain(requested) {
         if !hosts.contains(host) {
             hosts.push(host.clone());
         }
@@ -478,11 +495,11 @@ fn merge_hosts(known: &[String], requested: &[String]) -> Vec<String> {
     hosts
 }
 
-/// The known and requested users, and root.
+/// The existing and requested users, and root.
 ///
 /// Fails if the certificate of one user would have the same file name as the key of another.
-fn merge_users(known: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
-    let mut users: BTreeSet<String> = known.iter().chain(requested).cloned().collect();
+fn merge_users(existing: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let mut users: BTreeSet<String> = existing.iter().chain(requested).cloned().collect();
     users.insert("root".to_owned());
 
     for user in &users {
@@ -717,11 +734,11 @@ mod tests {
         assert_eq!(fs::read(&cert).unwrap(), ca);
     }
 
-    /// The manifests set the flags that the command prints, by their variables, and no variable
-    /// that nothing reads.
+    /// The manifests set the environment variable of each flag that `quorate certs` prints, and
+    /// contain no unknown variable.
     #[test]
     fn kubernetes_manifests_set_the_printed_flags() {
-        let tls = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
+        let tls_overlay = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
         let programs = [
             (
                 kv_node::cli::Args::augment_args(Command::new("node")),
@@ -736,9 +753,11 @@ mod tests {
                 WEB_FLAGS,
             ),
         ];
-        let variable = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
+        let variable_of = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
 
-        for ((program, flags), patch) in programs.iter().zip(tls.split("- target:").skip(1)) {
+        // The overlay has one patch for each program, in the same order as `programs`.
+        for ((program, flags), patch) in programs.iter().zip(tls_overlay.split("- target:").skip(1))
+        {
             for (flag, file) in *flags {
                 let arg = program
                     .get_arguments()
@@ -750,18 +769,18 @@ mod tests {
                 };
                 let line = format!(
                     "{{name: {}, value: {value}}}",
-                    arg.and_then(variable).unwrap()
+                    arg.and_then(variable_of).unwrap()
                 );
                 assert!(patch.contains(&line), "{line}");
             }
         }
 
-        let known: Vec<String> = programs
+        let supported_variables: Vec<String> = programs
             .iter()
-            .flat_map(|(program, _)| program.get_arguments().filter_map(variable))
+            .flat_map(|(program, _)| program.get_arguments().filter_map(variable_of))
             .collect();
         let manifests = [
-            tls,
+            tls_overlay,
             include_str!("../../deploy/kubernetes/base/kv-node.yaml"),
             include_str!("../../deploy/kubernetes/front/loadbalancer.yaml"),
             include_str!("../../deploy/kubernetes/front/webapp.yaml"),
@@ -770,7 +789,10 @@ mod tests {
         for rest in manifests.iter().flat_map(|text| text.split("{name: ")) {
             let name = rest.split(',').next().unwrap_or_default();
             assert!(
-                !name.starts_with("QUORATE_") || known.iter().any(|known| known == name),
+                !name.starts_with("QUORATE_")
+                    || supported_variables
+                        .iter()
+                        .any(|supported| supported == name),
                 "{name}"
             );
         }

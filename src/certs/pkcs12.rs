@@ -4,16 +4,15 @@
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use rand::distr::{Alphanumeric, SampleString};
 
-/// 142 bits, and short enough for the import dialog of Windows.
+/// This gives 142 random bits, and is short enough for the import dialog of Windows.
 const PASSWORD_CHARS: usize = 24;
-/// Iterations of the key derivation, as in OpenSSL. More would only help a password that can be
-/// guessed.
-const ITERATIONS: u32 = 2048;
+/// This is OpenSSL's default. A higher number would only protect a password that can be guessed.
+const KEY_DERIVATION_ITERATIONS: u32 = 2048;
 
 /// A PKCS #12 file.
 pub(super) struct Bundle {
     pub(super) der: Vec<u8>,
-    /// Random. It cannot be left out, because macOS and iOS do not import a file without one.
+    /// A random password. macOS and iOS do not import a file without one.
     pub(super) password: String,
 }
 
@@ -34,7 +33,9 @@ pub(super) fn create_bundle(name: &str, certificate: &[u8], key: &[u8]) -> anyho
     store.add_entry(&name, KeyStoreEntry::PrivateKeyChain(chain));
 
     let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
-    let writer = store.writer(&password).encryption_iterations(ITERATIONS);
-    let der = writer.mac_iterations(ITERATIONS).write()?;
+    let writer = store
+        .writer(&password)
+        .encryption_iterations(KEY_DERIVATION_ITERATIONS);
+    let der = writer.mac_iterations(KEY_DERIVATION_ITERATIONS).write()?;
     Ok(Bundle { der, password })
 }

@@ -3,7 +3,8 @@
 /// The certificates to replace, together with their keys.
 pub(super) enum RenewalScope<'a> {
     All,
-    /// Those of these users, and those of the servers if they lack a requested host.
+    /// The certificates of `users`. With `adds_hosts`, also the server and peer certificates,
+    /// because they lack a requested host.
     Users {
         users: &'a [String],
         adds_hosts: bool,
@@ -15,17 +16,17 @@ impl<'a> RenewalScope<'a> {
     pub(super) fn new(
         hosts: &[String],
         users: &'a [String],
-        known_hosts: &[String],
-        known_users: &[String],
+        existing_hosts: &[String],
+        existing_users: &[String],
     ) -> RenewalScope<'a> {
         // Renewal scripts repeat the command that created the directory, with all its flags.
-        let repeats_setup =
-            !hosts.is_empty() && users.iter().all(|user| known_users.contains(user));
-        if users.is_empty() || repeats_setup {
+        let repeats_original_command =
+            !hosts.is_empty() && users.iter().all(|user| existing_users.contains(user));
+        if users.is_empty() || repeats_original_command {
             return RenewalScope::All;
         }
 
-        let adds_hosts = hosts.iter().any(|host| !known_hosts.contains(host));
+        let adds_hosts = hosts.iter().any(|host| !existing_hosts.contains(host));
         RenewalScope::Users { users, adds_hosts }
     }
 

@@ -1,5 +1,5 @@
-//! Replaces several files together, so that a full disk leaves no key beside another key's
-//! certificate.
+//! Replaces several files together, so that a full disk cannot leave a certificate with a key that
+//! does not match it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// The paths whose new contents are written beside them. Dropping it discards those that are not
-/// committed.
+/// Files whose new contents wait in temporary files until `commit`. Dropping this value without a
+/// commit deletes the temporary files.
 #[derive(Default)]
-pub(super) struct StagedFiles(Vec<PathBuf>);
+pub(super) struct StagedFiles {
+    destinations: Vec<PathBuf>,
+}
 
 impl StagedFiles {
     /// Writes the new contents of `path` to a temporary file with these permissions.
@@ -21,17 +23,17 @@ impl StagedFiles {
         contents: impl AsRef<[u8]>,
         mode: u32,
     ) -> anyhow::Result<()> {
-        self.0.push(path.to_owned());
+        self.destinations.push(path.to_owned());
         write_synced(&temporary_path(path), contents.as_ref(), mode)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Moves the temporary files into place.
     ///
-    /// A server that reloads its files meanwhile keeps its old pair, because it rejects files that
-    /// do not match.
+    /// A server that reloads its files meanwhile keeps its old certificate and key, because it
+    /// rejects a pair that does not match.
     pub(super) fn commit(self) -> anyhow::Result<()> {
-        for path in &self.0 {
+        for path in &self.destinations {
             fs::rename(temporary_path(path), path)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
@@ -41,7 +43,7 @@ impl StagedFiles {
 
 impl Drop for StagedFiles {
     fn drop(&mut self) {
-        for path in &self.0 {
+        for path in &self.destinations {
             // A committed file has no temporary one any more.
             let _ = fs::remove_file(temporary_path(path));
         }

@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use clap::{Command, error::ContextKind};
 use kv_cli::internals::with_safe_suggestions;
 
-/// Written independently of the lists that the suggestions use.
+/// Commands and flags that change data or weaken safety. This list is deliberately separate from
+/// those of `with_safe_suggestions`, so that the test finds omissions in them.
 const DANGEROUS_WORDS: &str = "\
     put set del rm delete txn compact compaction undo revert import migrate recover salvage chaos defrag \
     move-leader remove update promote revoke restore disarm enable disable passwd perf revoke-role \
@@ -20,18 +21,18 @@ fn is_dangerous(word: &str) -> bool {
 }
 
 /// The word with a letter dropped, doubled, replaced or swapped with the previous one, and its
-/// beginnings.
+/// prefixes.
 fn typos(word: &str) -> BTreeSet<String> {
     let mut typos = BTreeSet::new();
     for (index, letter) in word.char_indices().filter(|(_, letter)| *letter != '-') {
         let before = &word[..index];
         let after = &word[index + 1..];
-        let (start, previous) = before.split_at(index.saturating_sub(1));
+        let (before_previous, previous) = before.split_at(index.saturating_sub(1));
         typos.extend([
             format!("{before}{after}"),
             format!("{before}{letter}{letter}{after}"),
             format!("{before}e{after}"),
-            format!("{start}{letter}{previous}{after}"),
+            format!("{before_previous}{letter}{previous}{after}"),
             format!("{before}{letter}"),
         ]);
     }
@@ -40,7 +41,8 @@ fn typos(word: &str) -> BTreeSet<String> {
     typos
 }
 
-/// Lines that end with a typo of a subcommand or of a dangerous flag.
+/// Command lines that start with `path`, the words that select `command`, and end with a typo of a
+/// subcommand or of a dangerous flag.
 fn mistyped_lines(command: &Command, path: &str) -> Vec<String> {
     let names = command
         .get_subcommands()
@@ -80,7 +82,7 @@ fn has_dangerous_suggestion(error: &clap::Error) -> bool {
 fn no_typo_gets_a_dangerous_suggestion() {
     let program = super::full_parser();
     let mut parser = program.clone();
-    let mut prevented = 0;
+    let mut dangerous_by_default = 0;
 
     for line in mistyped_lines(&program, "quorate") {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
@@ -88,15 +90,16 @@ fn no_typo_gets_a_dangerous_suggestion() {
             continue;
         };
         if has_dangerous_suggestion(&error) {
-            prevented += 1;
+            dangerous_by_default += 1;
         }
 
         let error = with_safe_suggestions(error, &program, &words[1..]);
         assert!(!has_dangerous_suggestion(&error), "{line}: {error}");
     }
 
+    // The test proves something only if clap itself makes many dangerous suggestions.
     assert!(
-        prevented > 1000,
-        "only {prevented} typos resembled something dangerous"
+        dangerous_by_default > 1000,
+        "only {dangerous_by_default} typos resembled something dangerous"
     );
 }

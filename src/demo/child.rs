@@ -19,19 +19,19 @@ use super::data::DataDir;
 use super::plan::{self, ChildSpec, Role};
 use crate::http_client::get;
 
-/// Pause between two readiness probes. It grows with the wait, so that probes do not slow down a
+/// Interval between two readiness probes. It grows with the wait, so that probes do not slow down a
 /// start on a busy machine.
-const PROBE_PAUSE_MIN: Duration = Duration::from_millis(25);
-const PROBE_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Within these limits, the pause is the time waited so far divided by this.
-const PROBE_PAUSE_DIVISOR: u32 = 20;
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// Within these limits, the interval is the time waited so far divided by this.
+const PROBE_INTERVAL_DIVISOR: u32 = 20;
 /// A probe that takes longer counts as "not ready".
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before a dead child is restarted. It doubles with each death, from the first value up to
+/// Delay before a dead child is restarted. It doubles with each death, from the first value up to
 /// the second.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// The pause is reset if a child has run for this long before it dies.
+/// The delay is reset if a child has run for this long before it dies.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// An event of a child.
@@ -51,14 +51,14 @@ pub(crate) enum EventKind {
     Died {
         /// How the process ended.
         exit: UnexpectedExit,
-        /// Pause before it is restarted.
+        /// Delay before it is restarted.
         restart_delay: Duration,
     },
     /// The child could not be started.
     StartFailed {
         /// The cause of the failure.
         error: anyhow::Error,
-        /// Pause until the next attempt.
+        /// Delay until the next attempt.
         restart_delay: Duration,
     },
     /// The child was killed, because it did not stop when asked.
@@ -131,7 +131,7 @@ pub(crate) struct Supervisor {
     /// The channel for its events. It is bounded: a supervisor waits until the demo has printed
     /// earlier ones.
     pub(crate) events: mpsc::Sender<ChildEvent>,
-    /// What the console does to it.
+    /// Commands from the web console, with which users inject faults.
     pub(crate) commands: mpsc::Receiver<ConsoleCommand>,
     /// Tells it to stop.
     pub(crate) stop: watch::Receiver<StopMode>,
@@ -142,7 +142,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Runs until it has to stop, and returns when the child has ended.
     pub(crate) async fn run(mut self) {
-        let mut pause = BACKOFF_MIN;
+        let mut restart_delay = BACKOFF_MIN;
         while *self.stop.borrow() == StopMode::KeepRunning {
             let started = Instant::now();
             let outcome = match self.start() {
@@ -161,24 +161,26 @@ impl Supervisor {
             };
 
             if started.elapsed() >= BACKOFF_RESET_AFTER {
-                pause = BACKOFF_MIN;
+                restart_delay = BACKOFF_MIN;
             }
             if let RunOutcome::Died(exit) = &outcome {
-                pause = pause_after_signal(self.spec.role, exit.status).unwrap_or(pause);
+                restart_delay = restart_delay_after_signal(self.spec.role, exit.status)
+                    .unwrap_or(restart_delay);
             }
-            self.report(outcome.into_event(pause)).await;
+            self.report(outcome.into_event(restart_delay)).await;
 
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(restart_delay) => {}
                 () = wait_for_stop(&mut self.stop, StopMode::Graceful) => return,
             }
-            pause = (pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            restart_delay = (restart_delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
 
     /// Starts the child. Also returns the size of its log before the start.
     fn start(&mut self) -> anyhow::Result<(Running, u64)> {
         if self.data.wipe_if_member_removed(&self.spec.name)? {
+            // A node that was removed from the cluster joins again as a new member.
             plan::switch_to_join_flags(&mut self.spec.args);
         }
 
@@ -222,7 +224,7 @@ impl Supervisor {
         self.report(EventKind::Started { pid: process.id() }).await;
 
         let mut was_ready = false;
-        let mut is_killed = false;
+        let mut is_killed_from_console = false;
         loop {
             tokio::select! {
                 Some(command) = self.commands.recv() => {
@@ -233,17 +235,18 @@ impl Supervisor {
                         ConsoleCommand::Start => continue,
                     };
                     // Fails only if the process has already ended.
-                    is_killed |= process.signal(signal).is_ok() && command == ConsoleCommand::Kill;
+                    let is_delivered = process.signal(signal).is_ok();
+                    is_killed_from_console |= is_delivered && command == ConsoleCommand::Kill;
                     self.report(EventKind::Console(command)).await;
                 }
                 status = process.wait() => {
                     // Kills any processes that the child has left behind.
                     process.kill_rest();
-                    if is_killed {
+                    if is_killed_from_console {
                         return Some(RunOutcome::KilledFromConsole);
                     }
                     return match status {
-                        // An extra command that has done its work.
+                        // A command of `--run` is not restarted after it has succeeded.
                         Ok(status) if status.success() && self.spec.role == Role::Extra => None,
                         Ok(status) => {
                             Some(RunOutcome::Died(UnexpectedExit { status, was_ready, log_offset }))
@@ -294,7 +297,11 @@ impl Supervisor {
 
         let grace_expired = tokio::time::sleep(self.grace_period);
         tokio::select! {
-            _ = process.wait() => return process.kill_rest(),
+            _ = process.wait() => {
+                // Kills any processes that the child has left behind.
+                process.kill_rest();
+                return;
+            }
             () = grace_expired => {}
             () = wait_for_stop(&mut self.stop, StopMode::Immediate) => {}
         }
@@ -316,10 +323,10 @@ impl Supervisor {
     }
 }
 
-/// The pause before restarting a balancer or web app that somebody has stopped or killed. It does
+/// The delay before restarting a balancer or web app that a user has stopped or killed. It does
 /// not grow, because the server has not crashed. The web apps are reached through the balancer, so
 /// it is restarted at once after a graceful stop. `None` means that the usual backoff applies.
-fn pause_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
+fn restart_delay_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
     let was_killed = status.signal() == Some(Signal::KILL.as_raw());
     match role {
         Role::Balancer if status.success() => Some(Duration::ZERO),
@@ -373,7 +380,7 @@ pub(super) async fn wait_for_status(
             return;
         }
 
-        let pause = started.elapsed() / PROBE_PAUSE_DIVISOR;
-        tokio::time::sleep(pause.clamp(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX)).await;
+        let interval = started.elapsed() / PROBE_INTERVAL_DIVISOR;
+        tokio::time::sleep(interval.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX)).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps the current time in the store, for the console's lesson about reads: a partitioned node
-//! returns a stale time.
+//! Writes the current time to a key, and reads it back from each node. The web console uses this to
+//! demonstrate that serializable reads on a partitioned node return stale data.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -47,11 +47,12 @@ impl StoredTime {
     }
 }
 
-/// Writes the time, and waits until a node knows it. A follower learns later than the client that
-/// the write is committed.
+/// Writes the time, and waits until the named node has applied the write.
 pub(super) async fn replicate_time_to_node(nodes: &NodeUrls, name: &str) {
     write_time(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
+        // A follower may apply the write after the client has its response. A linearizable read
+        // waits until it has.
         let _ = read_time(url, Consistency::Linearizable).await;
     }
 }
@@ -68,7 +69,7 @@ async fn write_time(nodes: &NodeUrls) {
                 value: now.as_millis().to_string().into(),
                 ..PutRequest::default()
             };
-            client(url)?.put(put).await
+            client_for(url)?.put(put).await
         })
     });
 
@@ -98,11 +99,11 @@ async fn read_time(url: &str, consistency: Consistency) -> Option<StoredTime> {
         serializable: consistency == Consistency::Serializable,
         ..RangeRequest::default()
     };
-    let response = timeout(REQUEST_TIMEOUT, client(url).ok()?.range(request)).await;
+    let response = timeout(REQUEST_TIMEOUT, client_for(url).ok()?.range(request)).await;
     Some(StoredTime::from_response(&response.ok()?.ok()?))
 }
 
-fn client(url: &str) -> Result<Client, kv_client::Error> {
+fn client_for(url: &str) -> Result<Client, kv_client::Error> {
     Client::new(Config::new([url]))
 }
 

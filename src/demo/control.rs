@@ -1,19 +1,16 @@
-//! The control port of the demo: the console uses it to break things, and to show what the checker
-//! finds.
+//! The control port of the demo. The web console uses it to inject faults, and to show the results
+//! of a checker that repeatedly puts load on the cluster and verifies what its clients observe.
 //!
-//! Only for this machine. Requests must come from the console, and contain the token that is in the
-//! address that the demo prints.
+//! The port accepts only local connections. Requests must come from the console, and contain the
+//! token that is in the address that the demo prints.
 //!
 //! | request | effect |
 //! | --- | --- |
-//! | `GET /events` | the state of the nodes and of the checker, as server-sent events. The load runs while somebody listens |
+//! | `GET /events` | the state of the nodes and of the checker, as server-sent events. The load runs while a client is subscribed |
 //! | `POST /nodes/NAME/ACTION` | `kill`, `start`, `pause`, `continue`, `cut-off`, `reconnect`, `slow-disk` or `fast-disk` |
 //! | `POST /nodes` | adds a node |
-//! | `POST /names` | registers a name: `POST /api/names` of the web apps, through the balancer |
+//! | `POST /names` | registers a name in the sample web app, by forwarding the request to its `POST /api/names` |
 //! | `POST /reads` | writes the time, and reads it on each node: linearizable and serializable |
-//!
-//! The checker is `prove`: in rounds, it puts load on the cluster and verifies what its clients
-//! observe. It publishes its results as a `Proof`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -31,8 +28,8 @@ use futures::stream;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use kv_node::FaultSettings;
 use parking_lot::Mutex;
-use quorate_chaos::internals::{Disturbance, prove};
-use quorate_chaos::proof::{Proof, clean_up};
+use quorate_chaos::internals::{Disturbance as SkipReason, prove as run_checker};
+use quorate_chaos::proof::{Proof as CheckerResults, clean_up as delete_checker_keys};
 use serde::Serialize;
 use tokio::sync::{Notify, mpsc, watch};
 use webapp::Server;
@@ -43,13 +40,13 @@ use super::{clock, names};
 use crate::http_client::put_json;
 
 /// Interval of the events, and of the background tasks that repeat faults and look for listeners.
-const INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a slow disk takes for a write.
 const SLOW_DISK_MS: u64 = 200;
 /// Timeout for the request that sets a node's faults.
 const SET_FAULTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of actions that are listed.
-const TIMELINE_MAX: usize = 50;
+const TIMELINE_ENTRIES_MAX: usize = 50;
 /// The load ends after this many intervals without a listener.
 const IDLE_INTERVALS_MAX: u32 = 20;
 
@@ -72,9 +69,9 @@ struct ControlState {
     /// What was done to the nodes, the newest last.
     timeline: Mutex<VecDeque<TimelineEntry>>,
     /// The results of the checker. Each listener of the events holds a receiver.
-    checker_results: watch::Sender<Proof>,
-    /// Why the checker last skipped a round.
-    last_disturbance: watch::Sender<Option<Disturbance>>,
+    checker_results: watch::Sender<CheckerResults>,
+    /// Why the checker last skipped a round: another client changed its keys, or compacted them.
+    last_skip_reason: watch::Sender<Option<SkipReason>>,
     add_node_sender: mpsc::Sender<()>,
     /// Wakes the event streams after an action.
     changed: Notify,
@@ -122,10 +119,11 @@ struct StatusReport {
     disturbed: Option<String>,
     /// The results of the checker.
     #[serde(flatten)]
-    proof: Proof,
+    proof: CheckerResults,
 }
 
-/// What the visitor did to a node, in the form of the events of the cluster.
+/// An action of the user on a node. It has the same fields as the cluster's own events, so that the
+/// console can list both together.
 #[derive(Clone, Serialize)]
 struct TimelineEntry {
     at_unix_ms: u64,
@@ -157,8 +155,8 @@ impl ControlPort {
             client_urls: watch::Sender::new(Vec::new()),
             fault_count: AtomicU64::new(0),
             timeline: Mutex::default(),
-            checker_results: watch::Sender::new(Proof::default()),
-            last_disturbance: watch::Sender::new(None),
+            checker_results: watch::Sender::new(CheckerResults::default()),
+            last_skip_reason: watch::Sender::new(None),
             add_node_sender,
             changed: Notify::new(),
         }));
@@ -210,7 +208,7 @@ impl ControlPort {
     /// Repeats the faults of all nodes, because a node that was restarted has none.
     async fn reapply_faults_periodically(self) {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if self.0.fault_count.load(Ordering::Relaxed) > 0 {
                 self.apply_faults().await;
             }
@@ -227,35 +225,35 @@ impl ControlPort {
         futures::future::join_all(requests).await;
     }
 
-    /// Runs the load while somebody listens to the events.
+    /// Runs the checker, and with it the load, while the events have a listener.
     async fn run_load_on_demand(self) {
         loop {
             while self.0.checker_results.receiver_count() == 0 {
-                tokio::time::sleep(INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
 
-            let load = prove(
+            let load = run_checker(
                 self.0.client_urls.subscribe(),
                 &self.0.checker_results,
-                &self.0.last_disturbance,
+                &self.0.last_skip_reason,
             );
             tokio::select! {
                 // Only fails if a client cannot be created. The next attempt follows.
-                _ = load => tokio::time::sleep(INTERVAL).await,
-                () = self.wait_until_idle() => {}
+                _ = load => tokio::time::sleep(POLL_INTERVAL).await,
+                () = self.wait_until_without_listeners() => {}
             }
 
             let nodes = self.0.client_urls.borrow().clone();
-            // Deletes the keys of unfinished rounds.
-            clean_up(&nodes).await;
+            // An interrupted round has left its keys behind.
+            delete_checker_keys(&nodes).await;
         }
     }
 
-    /// Completes when nobody has listened to the events for a while.
-    async fn wait_until_idle(&self) {
+    /// Completes when the events have had no listener for a while.
+    async fn wait_until_without_listeners(&self) {
         let mut idle_intervals = 0;
         while idle_intervals < IDLE_INTERVALS_MAX {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if self.0.checker_results.receiver_count() == 0 {
                 idle_intervals += 1;
             } else {
@@ -264,14 +262,14 @@ impl ControlPort {
         }
     }
 
-    /// Adds an action of the visitor to the timeline.
+    /// Adds an action of the user to the timeline.
     fn record_action(&self, text: String) {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
 
         let mut timeline = self.0.timeline.lock();
-        if timeline.len() == TIMELINE_MAX {
+        if timeline.len() == TIMELINE_ENTRIES_MAX {
             timeline.pop_front();
         }
         timeline.push_back(TimelineEntry {
@@ -296,7 +294,7 @@ impl ControlPort {
             timeline: self.0.timeline.lock().clone(),
             disturbed: self
                 .0
-                .last_disturbance
+                .last_skip_reason
                 .borrow()
                 .as_ref()
                 .map(ToString::to_string),
@@ -337,17 +335,22 @@ fn fault_settings(nodes: &BTreeMap<String, ControlledNode>) -> Vec<(u16, FaultSe
 async fn stream_events(State(control): State<ControlPort>) -> Response {
     // The load runs as long as this receiver exists.
     let subscription = control.0.checker_results.subscribe();
+    let has_sent_event = false;
     let events = stream::unfold(
-        (control, subscription, false),
+        (control, subscription, has_sent_event),
         |(control, subscription, has_sent_event)| async move {
             if has_sent_event {
                 // A change is reported at once.
-                let _ = tokio::time::timeout(INTERVAL, control.0.changed.notified()).await;
+                let _ = tokio::time::timeout(POLL_INTERVAL, control.0.changed.notified()).await;
             }
             let event = Event::default()
                 .json_data(control.report())
                 .unwrap_or_default();
-            Some((Ok::<_, Infallible>(event), (control, subscription, true)))
+            let has_sent_event = true;
+            Some((
+                Ok::<_, Infallible>(event),
+                (control, subscription, has_sent_event),
+            ))
         },
     );
     Sse::new(events).into_response()
@@ -378,6 +381,7 @@ async fn apply_action(
     State(control): State<ControlPort>,
     Path((name, action)): Path<(String, String)>,
 ) -> Response {
+    // Network and disk faults need no command to the process: `apply_faults` sets them below.
     let (command, condition, verb) = match action.as_str() {
         "kill" => (Some(ConsoleCommand::Kill), NodeCondition::Down, "killed"),
         "start" => (
@@ -399,8 +403,9 @@ async fn apply_action(
     };
 
     if condition == NodeCondition::CutOff {
-        // The node should have a current time, which then becomes stale. Write it first: once the
-        // condition is set, the partition can begin at any moment.
+        // To demonstrate stale reads (`POST /reads`), the node needs a recent value from before the
+        // partition. Write it first: once the condition is set, the partition can begin at any
+        // moment.
         let nodes = control.0.client_urls.borrow().clone();
         clock::replicate_time_to_node(&nodes, &name).await;
     }
@@ -524,7 +529,9 @@ mod tests {
         assert_eq!(delays, [0, SLOW_DISK_MS, 0]);
     }
 
-    const CONSOLE: &str = "http://127.0.0.1:2379";
+    const NO_WEB_APPS: Option<String> = None;
+    const CONSOLE_PORT: u16 = 2379;
+    const CONSOLE_ORIGIN: &str = "http://127.0.0.1:2379";
 
     /// Sends a request, and returns the status.
     fn post(control: &ControlPort, path: &str, origin: &str, token: &str) -> String {
@@ -543,7 +550,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn requests_need_the_origin_and_token_of_the_console() {
         let (add_node_sender, mut add_node_requests) = mpsc::channel(1);
-        let control = ControlPort::open(2379, None, add_node_sender)
+        let control = ControlPort::open(CONSOLE_PORT, NO_WEB_APPS, add_node_sender)
             .await
             .unwrap();
         let token = &*control.0.token;
@@ -552,20 +559,20 @@ mod tests {
             ("http://evil.example", token),
             ("http://localhost:2379", token),
             ("http://127.0.0.1:8080", token),
-            (CONSOLE, "0"),
+            (CONSOLE_ORIGIN, "0"),
         ] {
             assert_eq!(post(&control, "/nodes", origin, token), "403", "{origin}");
         }
         assert!(add_node_requests.try_recv().is_err());
 
-        assert_eq!(post(&control, "/nodes", CONSOLE, token), "202");
+        assert_eq!(post(&control, "/nodes", CONSOLE_ORIGIN, token), "202");
         assert!(add_node_requests.try_recv().is_ok());
     }
 
-    /// The console comes from a node.
+    /// The console is served by the nodes, so it needs at least one.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_last_node_keeps_running() {
-        let control = ControlPort::open(2379, None, mpsc::channel(1).0)
+        let control = ControlPort::open(CONSOLE_PORT, NO_WEB_APPS, mpsc::channel(1).0)
             .await
             .unwrap();
         let (commands, _receiver) = mpsc::channel(9);
@@ -581,7 +588,7 @@ mod tests {
         ] {
             let path = format!("/nodes/{action}");
             assert_eq!(
-                post(&control, &path, CONSOLE, &control.0.token),
+                post(&control, &path, CONSOLE_ORIGIN, &control.0.token),
                 status,
                 "{action}"
             );

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use kv_process::private::shut as deny_other_users;
 use kv_process::{errln, private};
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +50,8 @@ impl DataDir {
         let lock = lock_dir(&path)?;
         store_or_check_layout(&path, layout)?;
 
-        // Removes other users' access to the demo's files, which release 0.1.0 left readable.
-        if let Err(error) = private::shut(&path, is_demo_file) {
+        // Release 0.1.0 left the demo's files readable by other users.
+        if let Err(error) = deny_other_users(&path, is_demo_file) {
             errln!(
                 "other users of this machine can read {}: {error}",
                 path.display()
@@ -62,7 +63,7 @@ impl DataDir {
             ephemeral: false,
             _lock: lock,
         }
-        .with_log_dir()
+        .create_log_dir()
     }
 
     /// Creates a new directory below the system's temporary directory.
@@ -84,7 +85,7 @@ impl DataDir {
             ephemeral: true,
             _lock: lock,
         }
-        .with_log_dir()
+        .create_log_dir()
     }
 
     /// The absolute path of the directory.
@@ -124,10 +125,10 @@ impl DataDir {
     /// Opens the log of one child for appending. If it is too large, it is renamed first.
     pub(crate) fn open_log(&self, child: &str) -> anyhow::Result<File> {
         let path = self.log_path(child);
-        rotate_and_open(&path).with_context(|| format!("cannot write {}", path.display()))
+        rotate_if_large_and_open(&path).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    fn with_log_dir(self) -> anyhow::Result<DataDir> {
+    fn create_log_dir(self) -> anyhow::Result<DataDir> {
         let logs = self.path.join("logs");
         fs::create_dir_all(&logs).with_context(|| unwritable_message(&logs))?;
         Ok(self)
@@ -144,7 +145,7 @@ impl Drop for DataDir {
     }
 }
 
-fn rotate_and_open(path: &Path) -> io::Result<File> {
+fn rotate_if_large_and_open(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
         fs::rename(path, path.with_extension("log.1"))?;
     }
@@ -289,7 +290,8 @@ mod tests {
 
     #[test]
     fn an_unwritable_directory_names_the_flag() {
-        // Permissions would not stop root, so other files are in the way.
+        // Permissions would not stop root. Instead, a file takes the place of a directory, and a
+        // directory takes the place of the lock file.
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
         fs::create_dir(dir.path().join("demo.lock")).unwrap();

@@ -3,9 +3,8 @@
 //! All children have ended when the demo has ended, however that happens. A child that dies is
 //! reported and restarted. Nothing outside the data directory is changed.
 //!
-//! Nodes are cut off and slowed down through their `Env`, the interface through which the
-//! simulation injects faults as well, so a partition needs no privileges. The demo puts load on the
-//! cluster only while the console is open.
+//! Nodes simulate partitions and slow disks themselves, so these faults need no privileges. The
+//! demo puts load on the cluster only while the console is open.
 //!
 //! The console is the nodes' web UI. Through the demo's `ControlPort`, it injects faults and adds
 //! nodes.
@@ -27,9 +26,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use http::StatusCode;
 use kv_client::{Credentials, LoginArgs};
-use kv_process::{errln, outln, private};
+use kv_process::private::keep_all as make_new_files_private;
+use kv_process::{errln, outln};
 use kv_tls::ClientTls;
-use quorate_chaos::internals::remove_leftover_guests;
+use quorate_chaos::internals::remove_leftover_guests as remove_members_added_by_chaos;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
@@ -59,7 +59,7 @@ const SECOND_INTERRUPT_AFTER: Duration = Duration::from_millis(500);
 /// Without certificates, URLs use `http://`.
 const NO_CERTS: Option<&Certs> = None;
 /// Events waiting to be printed. If there are more, supervisors wait.
-const EVENTS_MAX: usize = 64;
+const QUEUED_EVENTS_MAX: usize = 64;
 /// Commands from the console that a child has not carried out yet.
 const CONSOLE_COMMANDS_MAX: usize = 8;
 
@@ -116,8 +116,7 @@ pub(crate) async fn run(
     args: Args,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> anyhow::Result<ExitCode> {
-    // Files created from now on are accessible only to this user.
-    private::keep_all();
+    make_new_files_private();
     let mut ports = Ports::new(args.nodes, args.base_port);
     if args.no_web_apps {
         ports.web.clear();
@@ -169,7 +168,7 @@ pub(crate) async fn run(
             pending_urls: args.wait_for.iter().map(ToString::to_string).collect(),
         },
     )?;
-    demo.start_added_nodes();
+    demo.restart_previously_added_nodes();
 
     let mut shutdown = std::pin::pin!(shutdown);
     let outcome = tokio::select! {
@@ -184,11 +183,9 @@ pub(crate) async fn run(
 }
 
 fn ensure_ports_are_free(ports: &Ports) -> anyhow::Result<()> {
-    let unavailable = ports::find_unavailable(&plan::child_specs(
-        ports,
-        std::path::Path::new(""),
-        NO_CERTS,
-    ));
+    // Only the ports of the children matter here.
+    let unused_data_dir = std::path::Path::new("");
+    let unavailable = ports::find_unavailable(&plan::child_specs(ports, unused_data_dir, NO_CERTS));
     if unavailable.is_empty() {
         return Ok(());
     }
@@ -202,12 +199,12 @@ fn ensure_ports_are_free(ports: &Ports) -> anyhow::Result<()> {
 }
 
 /// Whether a URL of `--wait-for` is ready if it responds with this status.
-fn is_served(status: StatusCode) -> bool {
+fn is_ready_status(status: StatusCode) -> bool {
     status != StatusCode::NOT_FOUND && !status.is_server_error()
 }
 
 /// Completes at the second interrupt.
-async fn second_interrupt() {
+async fn wait_for_second_interrupt() {
     tokio::time::sleep(SECOND_INTERRUPT_AFTER).await;
     match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()) {
         Ok(mut interrupt) => drop(interrupt.recv().await),
@@ -218,7 +215,7 @@ async fn second_interrupt() {
 
 /// Instructions for logging in as the user that was given with `--user`.
 struct LoginHints {
-    /// In the console.
+    /// The instruction for the web console.
     console: String,
     /// The command for a shell.
     shell: String,
@@ -260,12 +257,13 @@ struct Demo {
     is_startup_complete: bool,
     /// `None` without `--user`.
     login_hints: Option<LoginHints>,
+    /// Text from `--note`, which is printed with the addresses.
     note: Option<String>,
     /// The URLs of `--wait-for` that are not served yet.
     pending_urls: Vec<String>,
 }
 
-/// What the demo does besides running Quorate.
+/// The remaining inputs of [`Demo::start`].
 struct DemoOptions {
     extra_commands: Vec<ExtraCommand>,
     web_files: Vec<String>,
@@ -277,7 +275,7 @@ struct DemoOptions {
 }
 
 /// The password file, unless only this process can read it, such as a pipe or standard input.
-fn shared_password_file(login: &LoginArgs) -> Option<String> {
+fn password_file_for_children(login: &LoginArgs) -> Option<String> {
     let path = kv_client::internals::password_file(login)?.path;
     let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc/self"]
         .iter()
@@ -395,12 +393,12 @@ impl Demo {
             }
         }
 
-        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        let (sender, events) = mpsc::channel(QUEUED_EVENTS_MAX);
         let launcher = ChildLauncher {
             binary,
             tls,
             login,
-            password_file: shared_password_file(login_args),
+            password_file: password_file_for_children(login_args),
             data: Arc::clone(&data),
             events: sender,
         };
@@ -444,7 +442,7 @@ impl Demo {
         if let Ok(result) = timeout_at(notice_at.into(), self.wait_until_ready()).await {
             result?;
         } else {
-            report::print_still_waiting(&self.waiting_for(), &self.data);
+            report::print_still_waiting(&self.not_ready_names(), &self.data);
             let result = timeout_at(deadline.into(), self.wait_until_ready()).await;
             result.map_err(|_| self.report_ready_timeout())??;
         }
@@ -478,7 +476,8 @@ impl Demo {
             .map(|node| plan::store_url(node.client, NO_CERTS))
             .collect();
         if let Err(error) =
-            remove_leftover_guests(self.data.path(), &urls, self.launcher.login.clone()).await
+            remove_members_added_by_chaos(self.data.path(), &urls, self.launcher.login.clone())
+                .await
         {
             errln!("warning: cannot clean up after `quorate chaos`: {error:#}");
         }
@@ -486,14 +485,14 @@ impl Demo {
 
     /// Prints the children's events until everything is ready. Can be cancelled and called again.
     async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
-        while !self.waiting_for().is_empty() {
+        while !self.not_ready_names().is_empty() {
             let url = self.pending_urls.first().map(String::as_str);
             let tls = self.launcher.tls.as_ref();
             tokio::select! {
                 event = self.events.recv() => {
                     self.handle_event(event.context("all supervisors ended")?)?;
                 }
-                () = child::wait_for_status(url, tls, is_served), if url.is_some() => {
+                () = child::wait_for_status(url, tls, is_ready_status), if url.is_some() => {
                     self.pending_urls.remove(0);
                 }
             }
@@ -502,12 +501,12 @@ impl Demo {
     }
 
     /// Starts the nodes that were added in the console before the demo was last stopped.
-    fn start_added_nodes(&mut self) {
-        let numbers = self.ports.nodes.len() as u16 + 1..=CONSOLE_NODES_MAX;
-        let last = numbers
+    fn restart_previously_added_nodes(&mut self) {
+        let first_added_number = self.ports.nodes.len() as u16 + 1;
+        let highest_number_with_data = (first_added_number..=CONSOLE_NODES_MAX)
             .rev()
             .find(|number| self.data.path().join(format!("n{number}")).is_dir());
-        while self.ports.nodes.len() < last.unwrap_or(0).into() {
+        while self.ports.nodes.len() < highest_number_with_data.unwrap_or(0).into() {
             self.add_node();
         }
     }
@@ -534,8 +533,10 @@ impl Demo {
     fn handle_event(&mut self, ChildEvent { child, kind }: ChildEvent) -> anyhow::Result<()> {
         let is_startup_complete = self.is_startup_complete;
         let child = &mut self.children[child];
-        // The demo cannot tell when a user's command is ready.
-        if child.spec.role != Role::Extra || !matches!(kind, EventKind::Ready { .. }) {
+        // A command of `--run` has no readiness probe, so its `Ready` event means nothing.
+        let is_unprobed_ready =
+            child.spec.role == Role::Extra && matches!(kind, EventKind::Ready { .. });
+        if !is_unprobed_ready {
             report::print_event(&child.spec.name, child.pid, &kind, is_startup_complete);
         }
 
@@ -551,10 +552,13 @@ impl Demo {
             EventKind::Died { exit, .. } => {
                 child.pid = None;
                 // During startup, the demo waits until the restarted child is ready again.
-                child.is_ready &= is_startup_complete;
-                let was_stopped = exit.status.success() && child.spec.role != Role::Node;
-                // If the process was killed or stopped by a signal, its log does not explain why.
-                if exit.status.code().is_some() && !was_stopped {
+                if !is_startup_complete {
+                    child.is_ready = false;
+                }
+                let was_stopped_by_user = exit.status.success() && child.spec.role != Role::Node;
+                let was_killed_by_signal = exit.status.code().is_none();
+                // In these two cases, the log does not explain why the process ended.
+                if !was_killed_by_signal && !was_stopped_by_user {
                     report::print_log_tail(&self.data.log_path(&child.spec.name), exit.log_offset);
                 }
                 !exit.was_ready
@@ -567,6 +571,7 @@ impl Demo {
             EventKind::Killed => false,
         };
 
+        // A command of `--run` that keeps failing does not end the demo.
         if start_failed && !child.is_ready && child.spec.role != Role::Extra {
             child.failed_starts += 1;
             if child.failed_starts >= FAILED_STARTS_MAX && !is_startup_complete {
@@ -582,7 +587,7 @@ impl Demo {
     }
 
     /// Names of the children that are not ready yet, and the next URL that is not served.
-    fn waiting_for(&self) -> Vec<&str> {
+    fn not_ready_names(&self) -> Vec<&str> {
         self.children
             .iter()
             .filter(|child| !child.is_ready && child.spec.role != Role::Extra)
@@ -594,14 +599,14 @@ impl Demo {
 
     /// Prints the logs of the children that may have held up the start, and returns the error.
     fn report_ready_timeout(&self) -> anyhow::Error {
-        let names = self.waiting_for();
+        let names = self.not_ready_names();
         for child in &self.children {
             // Any command of the user may be the reason why a URL is not served.
-            let is_suspect = match child.spec.role {
+            let may_have_delayed_start = match child.spec.role {
                 Role::Extra => !self.pending_urls.is_empty(),
                 _ => !child.is_ready,
             };
-            if is_suspect {
+            if may_have_delayed_start {
                 let log = self.data.log_path(&child.spec.name);
                 errln!("last lines of {}:", log.display());
                 let start_offset = 0;
@@ -663,7 +668,7 @@ impl Demo {
 /// Stops the user's commands, then the web apps, the balancer and the nodes, so that clients stop
 /// before their servers. A second interrupt kills all that remain.
 async fn stop_in_order(mut remaining: Vec<SupervisorHandle>) {
-    let mut interrupt = std::pin::pin!(second_interrupt());
+    let mut interrupt = std::pin::pin!(wait_for_second_interrupt());
     let mut mode = StopMode::Graceful;
 
     for role in [Role::Extra, Role::Web, Role::Balancer, Role::Node] {

@@ -1,7 +1,5 @@
-//! Passes the name that is typed in the tour on to the web apps. The console cannot ask them
-//! itself: they have another origin.
-//!
-//! The tour is the demo's guided introduction in the console, the cluster's web UI.
+//! Forwards a registration from the web console to the sample web app, in which users register
+//! their names. The console cannot send the request itself, because the web app has another origin.
 
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ use hyper_util::rt::TokioExecutor;
 
 /// Maximum size of a request and of its response, each of which contains one name.
 pub(super) const BYTES_MAX: usize = 16 << 10;
-/// Longer than a web app waits for the store, so that its own explanation arrives.
+/// This exceeds the web app's timeout for the store, so that the user sees the web app's error.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends JSON to `POST /api/names` of the site at `web_url`, and returns the response.

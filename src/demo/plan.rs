@@ -16,8 +16,11 @@ pub(crate) const NODES_MAX: u16 = 6;
 /// The web console adds nodes up to this number. The leader would not let more of them vote.
 pub(crate) const CONSOLE_NODES_MAX: u16 = 5;
 
+/// With `--base-port`, the distance between the ports of consecutive nodes.
+const PORT_STEP_PER_NODE: u16 = 10;
+
 /// No port of a demo is further above `--base-port` than this.
-const BASE_PORT_SPAN: u16 = 10 * NODES_MAX + 2;
+const BASE_PORT_SPAN: u16 = PORT_STEP_PER_NODE * NODES_MAX + 2;
 
 /// The lowest `--base-port`. Lower ports are reserved for the system.
 pub(crate) const BASE_PORT_MIN: u16 = 1024;
@@ -52,18 +55,17 @@ pub(crate) struct Ports {
 impl Ports {
     /// The ports for `nodes` nodes.
     ///
-    /// Without a base: node i on i·10000 + 2379 and the next, balancer on 2379, 8080 and 8404, web
-    /// apps on 3001 and 3002. With base B: balancer on B, B+1 and B+2, web apps on B+3 and B+4,
-    /// node i on B+10·i and the next.
+    /// `base` is the value of `--base-port`. Without it, the nodes use etcd's ports with their
+    /// number in front, such as 12379 and 12380 for n1.
     pub(crate) fn new(nodes: u16, base: Option<u16>) -> Ports {
         assert!(
             (1..=NODES_MAX).contains(&nodes),
             "clap bounds the number of nodes"
         );
 
-        let node = |first: u16| NodePorts {
-            client: first,
-            peer: first + 1,
+        let node = |client: u16| NodePorts {
+            client,
+            peer: client + 1,
         };
         match base {
             None => Ports {
@@ -76,7 +78,9 @@ impl Ports {
             Some(base) => {
                 assert!(base <= BASE_PORT_MAX, "clap bounds the base port");
                 Ports {
-                    nodes: (1..=nodes).map(|i| node(base + 10 * i)).collect(),
+                    nodes: (1..=nodes)
+                        .map(|i| node(base + PORT_STEP_PER_NODE * i))
+                        .collect(),
                     kv: base,
                     http: base + 1,
                     stats: base + 2,
@@ -87,7 +91,7 @@ impl Ports {
     }
 }
 
-/// A command that the demo runs as well: `NAME=COMMAND`.
+/// A user's command, from `--run NAME=COMMAND`, that the demo runs in addition to its servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ExtraCommand {
     name: String,
@@ -98,14 +102,14 @@ impl FromStr for ExtraCommand {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<ExtraCommand, &'static str> {
-        let example = "expected a name and a command, such as 'api=./my-service --port 3000'";
-        let (name, command) = text.split_once('=').ok_or(example)?;
+        let error_message = "expected a name and a command, such as 'api=./my-service --port 3000'";
+        let (name, command) = text.split_once('=').ok_or(error_message)?;
         let is_valid_name =
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
 
-        let words = shlex::split(command).ok_or(example)?;
+        let words = shlex::split(command).ok_or(error_message)?;
         if !is_valid_name || words.is_empty() {
-            return Err(example);
+            return Err(error_message);
         }
 
         Ok(ExtraCommand {
@@ -139,7 +143,7 @@ pub(crate) enum Role {
     Balancer,
     /// A web app.
     Web,
-    /// A command of the user.
+    /// A user's command from `--run`.
     Extra,
 }
 
@@ -150,13 +154,13 @@ pub(crate) struct ChildSpec {
     pub(crate) name: String,
     /// The process's role.
     pub(crate) role: Role,
-    /// The program. `None`: this one.
+    /// The program to run, or `None` for the current executable.
     pub(crate) program: Option<PathBuf>,
     /// The command-line arguments.
     pub(crate) args: Vec<String>,
     /// Responds with 200 once the child is ready. With `None`, it is ready as soon as it runs.
     pub(crate) ready_url: Option<String>,
-    /// The ports that it listens on, and the users of each.
+    /// The ports that it listens on, each with a description of its clients for error messages.
     pub(crate) ports: Vec<(u16, &'static str)>,
 }
 
@@ -189,13 +193,16 @@ pub(crate) fn child_specs(ports: &Ports, data_dir: &Path, certs: Option<&Certs>)
 
 /// The last node of `ports`, which joins the others.
 pub(crate) fn added_node_spec(ports: &Ports, data_dir: &Path) -> ChildSpec {
-    let mut node = node_spec(ports, ports.nodes.len() - 1, data_dir, None);
+    // The console adds nodes only to a demo without TLS.
+    let certs = None;
+    let mut node = node_spec(ports, ports.nodes.len() - 1, data_dir, certs);
     switch_to_join_flags(&mut node.args);
     node
 }
 
 /// Lets a node join the cluster that `--initial-cluster` lists, instead of bootstrapping it.
 pub(crate) fn switch_to_join_flags(args: &mut Vec<String>) {
+    // Removes a flag and its value, and returns the value.
     let mut remove_flag = |flag: &str| {
         let index = args.iter().position(|arg| arg == flag)?;
         args.drain(index..index + 2).next_back()
@@ -214,7 +221,7 @@ pub(crate) fn switch_to_join_flags(args: &mut Vec<String>) {
     args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 
-/// The archive of a demo, unless its directory has a name that no URL can have.
+/// The archive of a demo, unless its path cannot be expressed as a URL.
 pub(crate) fn archive_url(data_dir: &Path) -> Option<String> {
     kv_archive::Archive::url_of(&data_dir.join("archive"))
 }
@@ -271,9 +278,9 @@ fn balancer_spec(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
         ("--listen-http", loopback_address(ports.http)),
         ("--listen-stats", loopback_address(ports.stats)),
         ("--seed", join_with_commas(seeds)),
-        // All processes share one machine. If that is busy, the default would take a node for
-        // frozen, and fail the writes in flight. With a longer timeout, visitors would wait for
-        // more than 3 s at a frozen web app.
+        // All processes share one machine. If it is busy, the default timeout would mark a slow
+        // node as down, and fail the writes in flight. With an even longer timeout, requests to a
+        // frozen web app would wait for more than 3 s.
         ("--check-timeout", "1s".to_owned()),
     ];
 

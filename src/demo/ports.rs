@@ -47,7 +47,8 @@ pub(crate) fn find_unavailable(children: &[ChildSpec]) -> Vec<UnavailablePort> {
     unavailable
 }
 
-/// The ports that the system gives to outgoing connections, if it tells.
+/// The ports that the system assigns to outgoing connections, or `None` if /proc does not list
+/// them.
 pub(crate) fn ephemeral_range() -> Option<RangeInclusive<u16>> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
     let mut bounds = range.split_whitespace();
@@ -111,6 +112,7 @@ mod tests {
             )]
         );
 
+        // 60,999 is where Linux's default range ends.
         let hint = |ephemeral| ephemeral_range_hint(&find_unavailable(&plan), Some(ephemeral));
         assert_eq!(hint(port + 1..=60_999), "");
         assert!(hint(port..=60_999).contains("choose a lower PORT"));

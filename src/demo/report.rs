@@ -45,7 +45,7 @@ pub(crate) fn print_event(
     event: &EventKind,
     is_startup_complete: bool,
 ) {
-    let process = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
+    let pid_suffix = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
     match event {
         EventKind::Started { pid } if is_startup_complete => {
             outln!("{name} started as process {pid}.")
@@ -53,7 +53,7 @@ pub(crate) fn print_event(
         EventKind::Started { .. } => {}
         EventKind::Ready { elapsed } if is_startup_complete => {
             outln!(
-                "{name}{process} is ready after {}.",
+                "{name}{pid_suffix} is ready after {}.",
                 format_seconds(*elapsed)
             )
         }
@@ -61,14 +61,14 @@ pub(crate) fn print_event(
             outln!("  {name:<10} ready after {}", format_seconds(*elapsed))
         }
         EventKind::Died { restart_delay, .. } if restart_delay.is_zero() => {
-            outln!("{name}{process} was stopped; restarting it.");
+            outln!("{name}{pid_suffix} was stopped; restarting it.");
         }
         EventKind::Died {
             exit,
             restart_delay,
         } => {
             outln!(
-                "{name}{process} died: {}; restarting it in {}.",
+                "{name}{pid_suffix} died: {}; restarting it in {}.",
                 exit.status,
                 format_seconds(*restart_delay)
             );
@@ -84,15 +84,15 @@ pub(crate) fn print_event(
         }
         EventKind::Console(ConsoleCommand::Kill) => {
             outln!(
-                "{name}{process} was killed from the console, and stays down until it is started there."
+                "{name}{pid_suffix} was killed from the console, and stays down until it is started there."
             )
         }
         EventKind::Console(ConsoleCommand::Start) => outln!("{name} was started from the console."),
         EventKind::Console(ConsoleCommand::Pause) => {
-            outln!("{name}{process} was paused from the console.")
+            outln!("{name}{pid_suffix} was paused from the console.")
         }
-        EventKind::Console(ConsoleCommand::Continue) => outln!("{name}{process} continues."),
-        EventKind::Killed => outln!("{name}{process} did not stop when asked, and was killed."),
+        EventKind::Console(ConsoleCommand::Continue) => outln!("{name}{pid_suffix} continues."),
+        EventKind::Killed => outln!("{name}{pid_suffix} did not stop when asked, and was killed."),
     }
 }
 
@@ -110,7 +110,8 @@ pub(crate) fn print_still_waiting(names: &[&str], data: &DataDir) {
 /// Prints the addresses and a few commands to try.
 pub(crate) async fn print_ready(demo: &Demo, elapsed: Duration) {
     outln!("\nReady after {}.\n", format_seconds(elapsed));
-    // An example that runs the demo can pass a text of its own, in `QUORATE_DEMO_NOTE`.
+    // An application in examples/ that starts the demo passes its instructions in
+    // `QUORATE_DEMO_NOTE`.
     if let Some(note) = &demo.note {
         outln!("{note}\n");
     }
@@ -136,9 +137,10 @@ fn print_addresses(demo: &Demo) {
     if let Some(login) = &demo.login_hints {
         outln!("                    ({})", login.console);
     }
-    // With a note, the demo runs an example, which has chosen its flags and has printed its own
-    // address.
-    if demo.control.is_none() && demo.note.is_none() {
+    // Only the applications in examples/ set a note. They choose the demo's flags themselves and
+    // print their own address, so advice about flags and the web address are omitted.
+    let is_run_by_example = demo.note.is_some();
+    if demo.control.is_none() && !is_run_by_example {
         outln!(
             "                    (the guided tour, with load and faults, needs a demo without --tls and --user)"
         );
@@ -149,7 +151,7 @@ fn print_addresses(demo: &Demo) {
     } else {
         "sample web app"
     };
-    if demo.note.is_none() {
+    if !is_run_by_example {
         outln!("  {purpose:<17} {}", store_url(ports.http, certs));
     }
     outln!("  balancer's stats  http://127.0.0.1:{}", ports.stats);
@@ -210,8 +212,8 @@ fn print_directories(demo: &Demo) {
 
 fn print_example_commands(demo: &Demo, leader: Option<usize>) {
     let ports = &demo.ports;
-    let program = program_command();
-    let endpoint = match ports.kv {
+    let program = program_name_for_shell();
+    let endpoint_flag = match ports.kv {
         // The client connects to this port by default.
         2379 => String::new(),
         port => format!(" --endpoints 127.0.0.1:{port}"),
@@ -225,8 +227,8 @@ fn print_example_commands(demo: &Demo, leader: Option<usize>) {
         outln!("  {}", login.shell);
     }
 
-    outln!("  {program} put{endpoint} greeting hello");
-    outln!("  {program} get{endpoint} greeting");
+    outln!("  {program} put{endpoint_flag} greeting hello");
+    outln!("  {program} get{endpoint_flag} greeting");
     if let Some(pid) = leader.and_then(|index| node_pid(demo, index)) {
         outln!(
             "  kill -9 {pid}    # {}",
@@ -306,7 +308,7 @@ pub(crate) fn display_path(path: &Path) -> String {
 }
 
 /// The command that starts this program again.
-fn program_command() -> String {
+fn program_name_for_shell() -> String {
     let arg0 = std::env::args_os()
         .next()
         .map(PathBuf::from)

@@ -78,9 +78,9 @@ impl LogFile {
 
     fn append_at(&self, line: &[u8], now: DateTime<Utc>) -> io::Result<()> {
         let mut file = self.file.lock();
-        let rotated = self.rotate_if_full(&mut file, line.len(), now);
+        let rotation_result = self.rotate_if_full(&mut file, line.len(), now);
         // If the rotation has failed, a file that is too large is better than a lost line.
-        file.write_all(line).and(rotated)
+        file.write_all(line).and(rotation_result)
     }
 
     /// Starts a new file if rotation is enabled and a line of this size no longer fits.
@@ -101,7 +101,7 @@ impl LogFile {
         let (prefix, suffix) = self.backup_prefix_and_suffix();
         let backup_name = format!("{prefix}{}{suffix}", now.format(TIMESTAMP_FORMAT));
         match fs::rename(&self.path, self.path.with_file_name(backup_name)) {
-            // Somebody has removed it, or an earlier attempt could not create the new file.
+            // The file was deleted, or an earlier attempt could not create the new file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -167,11 +167,15 @@ mod tests {
 
     use super::*;
 
-    /// The files after a line of 0.6 MiB on each of the first five days of 1970, with the day of
-    /// their line.
+    /// Logs a line of 0.6 MiB on each of the first five days of 1970, and lists the resulting
+    /// files.
+    ///
+    /// Each line repeats the digit of its day. Each name is followed by the first character of the
+    /// file, which shows the day on which it was first written.
     fn files_after_five_days(config: &str) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.log");
+        // An unrelated file with a similar name must not be removed.
         fs::write(dir.path().join("etcd-audit.log"), "x").unwrap();
         let mut warnings = Vec::new();
         let file = LogFile::open(&path, Some(Rotation::parse(config, &mut warnings))).unwrap();
@@ -196,7 +200,7 @@ mod tests {
 
     #[test]
     fn full_files_are_renamed_and_old_ones_removed() {
-        let kept = [
+        let expected = [
             "etcd-1970-01-04T00-00-00.000.log 3",
             "etcd-1970-01-05T00-00-00.000.log 4",
             "etcd-audit.log x",
@@ -205,11 +209,11 @@ mod tests {
 
         assert_eq!(
             files_after_five_days(r#"{"maxsize": 1, "maxbackups": 2}"#),
-            kept
+            expected
         );
         assert_eq!(
             files_after_five_days(r#"{"MaxSize": 1, "MaxAge": 1}"#),
-            kept
+            expected
         );
         assert_eq!(files_after_five_days(r#"{"maxsize": 1}"#).len(), 6);
         assert_eq!(

@@ -79,7 +79,8 @@ impl EventFields {
         }
     }
 
-    /// As in etcd: the file with its directory, and the line.
+    /// The last two components of the source path and the line, such as `logging/json.rs:42`, as in
+    /// etcd.
     fn caller(&self) -> String {
         let path = self.file.as_str().unwrap_or_default();
         let start = path

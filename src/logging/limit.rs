@@ -1,8 +1,8 @@
-//! Limits how often one place in the code logs a warning or an error, also in libraries. Anybody
-//! who can reach a port can cause some of them, such as a failed TLS handshake or login, and must
-//! not be able to fill the disk or to bury other lines.
+//! Limits how often each call site, including those in libraries, logs a warning or an error. Any
+//! client can cause some of them, such as a failed TLS handshake or login, and must not be able to
+//! fill the disk or to hide other lines.
 //!
-//! Other levels have no limit: `info` is the record of changes, and `debug` must be asked for.
+//! Other levels have no limit: `info` is the record of changes, and `debug` is off by default.
 
 use std::{
     collections::HashMap,
@@ -13,13 +13,15 @@ use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber, callsite::Identifier};
 use tracing_subscriber::{Layer, layer::Context};
 
-/// Lines that one place can log within `PERIOD`.
+/// Lines that one call site can log within `PERIOD`.
 const LINES_MAX: u32 = 20;
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// The layer that drops events above the limit.
 #[derive(Default)]
-pub(super) struct RateLimitLayer(Mutex<HashMap<Identifier, PeriodCounter>>);
+pub(super) struct RateLimitLayer {
+    counters_by_call_site: Mutex<HashMap<Identifier, PeriodCounter>>,
+}
 
 /// Counts the events of one call site within the current period.
 #[derive(Default)]
@@ -72,7 +74,7 @@ impl<S: Subscriber> Layer<S> for RateLimitLayer {
         }
 
         let decision = self
-            .0
+            .counters_by_call_site
             .lock()
             .entry(metadata.callsite())
             .or_default()
@@ -114,6 +116,7 @@ mod tests {
             .iter()
             .filter(|decision| **decision != LogDecision::Suppress)
             .count();
+        // `LINES_MAX` events are logged, followed by one notice.
         assert_eq!(written, 21);
         assert_eq!(decisions[20], LogDecision::StartSuppressing);
 

@@ -46,11 +46,12 @@ struct LogOutputs {
     files: Vec<LogFile>,
 }
 
-/// Starts the log. A flag that cannot be followed causes a warning, and the default applies.
+/// Starts the log. An invalid flag causes a warning, and the default applies.
 pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let mut warnings = Vec::new();
     let log = LOG.get_or_init(|| LogOutputs::open(flags, &mut warnings));
 
+    // A background thread writes the queued lines. The second callback reports dropped ones.
     let queue = LineQueue::start(
         QUEUED_BYTES_MAX,
         |line| log.write(line),
@@ -66,14 +67,15 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
         timeout: WRITE_TIMEOUT,
     };
 
-    // A failed write would be reported to standard error, with a panic if that fails, too.
+    // With `log_internal_errors`, a failed write would be reported to standard error, which panics
+    // if that fails as well.
     let layer = fmt::layer().with_writer(writer).log_internal_errors(false);
     let layer = if log.is_json {
         layer.event_format(json::JsonFormat).boxed()
     } else {
         layer
             .fmt_fields(LogFields)
-            .with_ansi(log.is_terminal())
+            .with_ansi(log.are_all_terminals())
             .boxed()
     };
     let limit = limit::RateLimitLayer::default();
@@ -96,9 +98,12 @@ pub(crate) fn flush() {
     }
 }
 
-/// Logs why the server ends, unless the log is just text on standard error. Returns whether
-/// standard error now has the reason.
-pub(crate) fn log_failure(reason: &str) -> bool {
+/// Logs why the server exits. Returns whether that has written the reason to standard error. If
+/// not, the caller must print it there.
+///
+/// Does nothing if the log has not started, or is only plain text on standard error, where the
+/// caller's message is enough.
+pub(crate) fn log_exit_reason(reason: &str) -> bool {
     let Some(log) = LOG.get().filter(|log| !log.is_plain_stderr()) else {
         return false;
     };
@@ -160,7 +165,7 @@ impl LogOutputs {
     }
 
     /// Whether all outputs are terminals, so that lines may contain color codes.
-    fn is_terminal(&self) -> bool {
+    fn are_all_terminals(&self) -> bool {
         self.files.is_empty()
             && (!self.to_stderr || io::stderr().is_terminal())
             && (!self.to_stdout || io::stdout().is_terminal())

@@ -14,7 +14,7 @@ A node also accepts `--config-file` and [etcd's other flags](etcd-flags.md). See
 pub(super) fn render_page(tree: &Command) -> String {
     let mut client = kv_cli::internals::Cli::parser("quorate");
     client.build();
-    let shared: Vec<_> = documented_args(&client)
+    let client_flags: Vec<_> = documented_args(&client)
         .filter(|arg| arg.is_global_set())
         .collect();
     // Commands that have all flags of `bench put` refer to its section instead of repeating them.
@@ -28,13 +28,13 @@ pub(super) fn render_page(tree: &Command) -> String {
         index_table(tree),
         "## Flags of all client commands".to_owned(),
         "They can come before or after the command.".to_owned(),
-        flag_table(&shared),
+        flag_table(&client_flags),
     ];
     parts.extend(paragraphs(&kv_cli::after_long_help("quorate")));
     parts.extend(
         descendants(tree)
             .into_iter()
-            .flat_map(|command| command_section(command, &shared, bench_put)),
+            .flat_map(|command| command_section(command, &client_flags, bench_put)),
     );
 
     parts.join("\n\n") + "\n"
@@ -47,6 +47,7 @@ fn section_link(command: &Command) -> String {
     format!("[{}](#{})", inline_code(name), path.replace(' ', "-"))
 }
 
+/// Whether the command is a direct subcommand of `quorate`.
 fn is_top_level(command: &Command) -> bool {
     command_path(command).split(' ').count() == 2
 }
@@ -67,9 +68,9 @@ fn index_table(tree: &Command) -> String {
 
 /// The paragraphs about one command.
 ///
-/// `shared` are the flags of all client commands, which are listed only once. So are the flags of
-/// `base`, if the command has them all.
-fn command_section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<String> {
+/// `client_flags` are the flags of all client commands, which are listed only once. So are the
+/// flags of `bench_put`, if the command has them all.
+fn command_section(command: &Command, client_flags: &[&Arg], bench_put: &Command) -> Vec<String> {
     let level = if is_top_level(command) { "##" } else { "###" };
     let mut parts = vec![format!("{level} {}", command_path(command))];
     let about = command.get_long_about().or(command.get_about());
@@ -83,15 +84,18 @@ fn command_section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<St
     parts.push(code_block(&usage(command)));
 
     let (inherited, mut specific): (Vec<_>, Vec<_>) = documented_args(command).partition(|arg| {
-        arg.is_global_set() && shared.iter().any(|other| flag_row(other) == flag_row(arg))
+        arg.is_global_set()
+            && client_flags
+                .iter()
+                .any(|other| flag_row(other) == flag_row(arg))
     });
-    let extends_base = command_path(command) != command_path(base)
-        && documented_args(base).all(|arg| has_flag(command, arg));
-    if extends_base {
-        specific.retain(|arg| !has_flag(base, arg));
+    let has_all_bench_put_flags = command_path(command) != command_path(bench_put)
+        && documented_args(bench_put).all(|arg| has_flag(command, arg));
+    if has_all_bench_put_flags {
+        specific.retain(|arg| !has_flag(bench_put, arg));
         parts.push(format!(
             "The flags and notes of {} apply.",
-            section_link(base)
+            section_link(bench_put)
         ));
     }
 
@@ -103,7 +107,9 @@ fn command_section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<St
                 .to_owned(),
         );
     }
-    if !extends_base || specific_notes(command) != specific_notes(base) {
+    let repeats_bench_put_notes =
+        has_all_bench_put_flags && specific_notes(command) == specific_notes(bench_put);
+    if !repeats_bench_put_notes {
         parts.extend(paragraphs(&specific_notes(command)));
     }
     parts
@@ -134,17 +140,18 @@ fn flag_tables_by_heading(args: &[&Arg]) -> Vec<String> {
     parts
 }
 
+/// Whether the command has a flag with the same names, default and help.
 fn has_flag(command: &Command, arg: &Arg) -> bool {
     documented_args(command).any(|other| flag_row(other) == flag_row(arg))
 }
 
 /// The notes at the end of a command's `--help`, without those that all client commands share.
 fn specific_notes(command: &Command) -> String {
-    let shared = kv_cli::after_long_help("quorate");
+    let shared_notes = kv_cli::after_long_help("quorate");
     let notes = notes(command);
     let specific = notes
         .split("\n\n")
-        .filter(|paragraph| !shared.contains(paragraph));
+        .filter(|paragraph| !shared_notes.contains(paragraph));
     specific.collect::<Vec<_>>().join("\n\n")
 }
 
@@ -153,6 +160,7 @@ fn flag_table(args: &[&Arg]) -> String {
     table(["flag and variable", "default", "meaning"], &rows)
 }
 
+/// The cells of a flag in `flag_table`: its names, its default and its meaning.
 fn flag_row(arg: &Arg) -> [String; 3] {
     let help = arg.get_long_help().or(arg.get_help());
     let help = help.map(ToString::to_string).unwrap_or_default();
@@ -176,7 +184,7 @@ fn takes_value(arg: &Arg) -> bool {
     arg.get_action().takes_values()
 }
 
-/// Whether it is on or off, and takes a value only after `=`.
+/// Whether the flag is a boolean: it takes no value, or only an optional one after `=`.
 fn is_switch(arg: &Arg) -> bool {
     !takes_value(arg) || arg.is_require_equals_set()
 }

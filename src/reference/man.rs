@@ -13,10 +13,11 @@ use super::{command_path, is_preformatted, notes, usage};
 pub(super) fn render_page(command: &Command) -> io::Result<String> {
     // clap_mangen would list every flag in the synopsis, and reflow the tables and examples in the
     // notes.
-    let short = command.clone().override_usage(usage(command));
-    let man = Man::new(short.after_help(Reset).after_long_help(Reset))
+    let with_short_usage = command.clone().override_usage(usage(command));
+    let man = Man::new(with_short_usage.after_help(Reset).after_long_help(Reset))
         .title(command_path(command).replace(' ', "-").to_uppercase())
-        // An empty date would shift the other fields of the title.
+        // This is an empty argument in roff. Without the quotes, the later fields of the title
+        // would shift by one.
         .date(r#""""#)
         .source(concat!("Quorate ", env!("CARGO_PKG_VERSION")))
         .manual("Quorate Manual");
@@ -27,6 +28,7 @@ pub(super) fn render_page(command: &Command) -> io::Result<String> {
     // The notes are the text at the end of `--help`.
     let notes = notes(command);
     if !notes.is_empty() {
+        // In roff, `SH` starts a section, and `PP` a paragraph.
         footer.control("SH", ["NOTES"]);
     }
     for paragraph in notes.split_terminator("\n\n") {

@@ -10,11 +10,13 @@ use super::is_preformatted;
 pub(super) const GENERATED_NOTICE: &str =
     "<!-- Generated from the help texts in the code by scripts/reference. Do not edit. -->";
 
-/// Code in backquotes, an example in quotes, a flag, a variable, or a URL, which must not become a
+/// Matches text to format as code. The alternatives are, in order: text in backquotes, an example
+/// such as `'name=value'`, a flag, an environment variable, and a URL, which must not become a
 /// link.
 const CODE_PATTERN: &str = r"`[^`]*`|\B'\w+=[^']*'|\B--[a-z][a-z0-9-]*|\$?\b[A-Z]+(_[A-Z]+)+\b|\b[a-z]+://(\S*[^\s,.;:)])?";
 
-/// Text on one line, in which nothing is taken for markup.
+/// Joins the text into one line, formats matches of [`CODE_PATTERN`] as code, and escapes other
+/// Markdown characters.
 pub(super) fn inline_text(plain: &str) -> String {
     static CODE_OR_MARKUP: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(&format!(r"(?<code>{CODE_PATTERN})|[\\*<\[\]]")).unwrap());
@@ -31,7 +33,7 @@ pub(super) fn inline_code(word: &str) -> String {
     format!("`{word}`")
 }
 
-/// Paragraphs. Consecutive ones that are preformatted become one block.
+/// Converts text into Markdown paragraphs. Consecutive preformatted ones become one code block.
 pub(super) fn paragraphs(plain: &str) -> Vec<String> {
     let paragraphs: Vec<_> = plain.trim().split_terminator("\n\n").collect();
     let groups =

@@ -18,13 +18,14 @@ const WRITE_VARIABLE: &str = "QUORATE_REFERENCE_WRITE";
 /// The directory for the man pages. Without it, they are checked and thrown away.
 const MAN_DIR_VARIABLE: &str = "QUORATE_MAN_DIR";
 /// Hidden flags that only `quorate` passes to itself, or that a command inherits but does not use.
+/// Each entry is the name of a command and the ID of its flag.
 const INTERNAL_FLAGS: [(&str, &str); 3] = [
     ("node", "demo"),
     ("demo", "note"),
     ("announce", "write_out"),
 ];
 
-/// All commands, with their global flags passed on.
+/// The root command, with global flags propagated to all subcommands.
 fn command_tree() -> Command {
     // The parser detaches a flag from its variable if that is set but empty, and the pages would
     // then omit the variable.
@@ -82,8 +83,9 @@ fn is_preformatted(paragraph: &str) -> bool {
     paragraph.lines().any(|line| line.starts_with(' '))
 }
 
-/// The arguments and flags that are for users. etcd's flags without effect have no help, and a page
-/// of their own.
+/// The arguments and flags that the reference lists. This omits the flags that are accepted only
+/// for compatibility with etcd: they are hidden, have no help text, and are listed on a separate
+/// page.
 fn documented_args(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();

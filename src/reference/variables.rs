@@ -11,12 +11,12 @@ const TEMPLATE: &str = include_str!("variables.md.in");
 
 pub(super) fn render_page(tree: &Command) -> String {
     let node = tree.find_subcommand(crate::cli::NODE).unwrap();
-    let accepted = like_etcd::variables(node);
+    let accepted_etcd_variables = like_etcd::variables(node);
     let mut names: Vec<String> = documented_args(node)
         .filter(|arg| arg.get_env().is_some())
         .filter_map(|arg| arg.get_long())
         .map(|flag| format!("ETCD_{}", flag.replace('-', "_").to_uppercase()))
-        .filter(|name| accepted.contains(name))
+        .filter(|name| accepted_etcd_variables.contains(name))
         .collect();
     names.sort();
 

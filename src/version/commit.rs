@@ -20,8 +20,8 @@ pub(crate) fn abbreviate(commit: &str) -> &str {
     }
 }
 
-/// Files and directories of which one changes with [`head`]. All exist, because a missing one would
-/// make cargo rebuild every time.
+/// The paths that cargo must watch: at least one of them changes whenever [`head`] does. Only
+/// existing paths are returned, because a missing one would make cargo rebuild every time.
 pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
     let find_dir = |flag| run_git(root, &["rev-parse", flag]).map(|path| root.join(path));
     // The two directories differ in a linked work tree.

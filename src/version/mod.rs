@@ -1,6 +1,7 @@
 //! What `--version` prints.
 
-// Part of `build.rs`, whose own tests cargo would not run.
+// `build.rs` uses this module. It is included here only for its tests, because cargo does not run
+// the tests of build scripts.
 #[cfg(test)]
 mod commit;
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
-    // The function must replace that of the C library even if it is looked up by name. Apple's
-    // linker lacks the option.
+    // The export makes the simulation's `getrandom` replace the C library's even for callers that
+    // look it up with `dlsym`. Apple's linker lacks the option.
     if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
         println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
     }

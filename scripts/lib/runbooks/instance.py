@@ -12,9 +12,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        release = sys.argv[2]
         if self.path.endswith("/forever"):
             threading.Event().wait()
-        if self.path.endswith("/order") and sys.argv[2] == "crashes":
+        if self.path.endswith("/order") and release == "crashes":
             return
         self.send_response(200)
         self.send_header("Content-Length", "0")

@@ -34,7 +34,7 @@ class RunContext:
     # `None` unless one of the chosen drills needs root.
     network: Network | None
     env: dict[str, str]
-    out: Path
+    logs_dir: Path
     keeps_logs_of_passed_drills: bool
 
 
@@ -70,22 +70,24 @@ def main(description: str | None) -> int:
     for heading, reason in NOT_PROVOKED.items():
         print(f"{heading} has no drill: {reason}")
     if options.list:
-        rows = [[runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen]
+        rows = [[runbook.name, ", ".join(_requirements([runbook]))] for runbook in chosen]
         print(table([["runbook", "needs"], *rows]))
         return 0
 
-    return exit_code(partial(_run, chosen, options.out), "error", Verdict.UNDECIDED)
+    return exit_code(
+        partial(_run, chosen, options.out), error_label="error", error_code=Verdict.UNDECIDED
+    )
 
 
 def _mismatches(runbooks: list[Runbook]) -> list[str]:
-    headings, known = {runbook.heading for runbook in runbooks}, {*SCENARIOS, *NOT_PROVOKED}
+    headings, registered = {runbook.heading for runbook in runbooks}, {*SCENARIOS, *NOT_PROVOKED}
     return [
-        *(f"the runbook {heading} has no drill" for heading in sorted(headings - known)),
-        *(f"the drill {heading} has no runbook" for heading in sorted(known - headings)),
+        *(f"the runbook {heading} has no drill" for heading in sorted(headings - registered)),
+        *(f"the drill {heading} has no runbook" for heading in sorted(registered - headings)),
     ]
 
 
-def _needs(runbooks: list[Runbook]) -> list[str]:
+def _requirements(runbooks: list[Runbook]) -> list[str]:
     """The programs that the drills need, preceded by "root" if one of them must run as root."""
     scenarios = [scenario for runbook in runbooks for scenario in SCENARIOS[runbook.heading]]
     programs = sorted({program for scenario in scenarios for program in scenario.programs})
@@ -95,7 +97,7 @@ def _needs(runbooks: list[Runbook]) -> list[str]:
 
 
 def _run(runbooks: list[Runbook], out: Path | None) -> int:
-    needs = _needs(runbooks)
+    needs = _requirements(runbooks)
     if missing := [program for program in needs if program != "root" and not shutil.which(program)]:
         raise Failure(f"these programs are missing: {', '.join(missing)}")
 
@@ -104,22 +106,27 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
         namespaces.require_root(
             "some of these drills need root, for network namespaces and loop devices: see --list"
         )
+        # Restarts this script in new namespaces, with the path of the binary in its environment.
         namespaces.enter(namespaces.NETWORK_AND_MOUNTS, lambda: {"QUORATE_BINARY": quorate})
 
     began = time.monotonic()
     with temporary_processes("runbooks") as processes:
         network = Network(processes) if "root" in needs else None
-        kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
+        logs_dir = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
         context = RunContext(
-            quorate, network, _environment(quorate, processes.folder), kept, out is not None
+            quorate,
+            network,
+            _environment(quorate, processes.folder),
+            logs_dir,
+            keeps_logs_of_passed_drills=out is not None,
         )
         rows = [_run_drill(context, runbook) for runbook in runbooks]
 
     print(table([["runbook", "time", "result"], *rows]))
-    passed = sum(row[-1] == "passed" for row in rows)
+    passed = sum(result == "passed" for _name, _time, result in rows)
     print(
         f"\n{passed} of {len(rows)} passed, in {time.monotonic() - began:.0f} s"
-        + (f". Logs: {kept}" if kept.exists() else "")
+        + (f". Logs: {logs_dir}" if logs_dir.exists() else "")
     )
     return 0 if passed == len(rows) else 1
 
@@ -129,12 +136,12 @@ def _environment(quorate: Path, folder: Path) -> dict[str, str]:
     the user's variables that could direct commands to other servers.
     """
     (folder / "quorate").symlink_to(quorate)
-    own = {
+    inherited = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(FOREIGN_VARIABLES) and not name.lower().endswith("_proxy")
     }
-    return own | {"PATH": f"{folder}:{own['PATH']}"}
+    return inherited | {"PATH": f"{folder}:{inherited['PATH']}"}
 
 
 def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
@@ -145,8 +152,8 @@ def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
         for scenario in SCENARIOS[runbook.heading]
         if (failure := _run_scenario(context, runbook, scenario))
     ]
-    if not failures and (untried := runbook.untested_commands()):
-        failures.append(f"the drill does not run `{'`, `'.join(untried)}`")
+    if not failures and (untested := runbook.untested_commands()):
+        failures.append(f"the drill does not run `{'`, `'.join(untested)}`")
     return [
         runbook.name,
         f"{time.monotonic() - began:.0f} s",
@@ -155,15 +162,15 @@ def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
 
 
 def _run_scenario(context: RunContext, runbook: Runbook, scenario: Scenario) -> str | None:
-    """Returns what went wrong."""
+    """Returns a one-line summary of the failure, or `None` if the scenario passes."""
     log_progress(f"{runbook.name}: {scenario.name}")
-    complaint = None
+    failure_summary = None
     with temporary_processes("drill", context.env) as processes:
         try:
             scenario.steps(Drill(runbook, processes, context.quorate, context.network, context.env))
         except Failure as failure:
             log_progress(f"    FAILED: {failure}")
-            complaint = f"{scenario.name}: {str(failure).splitlines()[0]}"
-        if complaint or context.keeps_logs_of_passed_drills:
-            processes.keep_logs(context.out / runbook.name / scenario.steps.__name__)
-    return complaint
+            failure_summary = f"{scenario.name}: {str(failure).splitlines()[0]}"
+        if failure_summary or context.keeps_logs_of_passed_drills:
+            processes.keep_logs(context.logs_dir / runbook.name / scenario.steps.__name__)
+    return failure_summary

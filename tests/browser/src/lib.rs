@@ -24,7 +24,7 @@ use tempfile::TempDir;
 /// Timeout for any event on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The name under which the protocol returns elements.
+/// The JSON key under which WebDriver returns an element's ID. The specification fixes its value.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The key Enter, as the protocol writes it.
@@ -33,6 +33,8 @@ pub const ENTER: &str = "\u{e007}";
 pub const TAB: &str = "\u{e004}";
 /// How often `tab_to` presses the Tab key before it gives up. No page has this many elements.
 const TABS_MAX: usize = 200;
+/// The height of a new window, in pixels.
+const INITIAL_HEIGHT: u32 = 900;
 /// Timeout for the browser to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,7 +55,8 @@ fn find_driver() -> Option<PathBuf> {
 }
 
 /// Compiles `no_netlink.c` in `dir`, and returns the variables that load it into the browser. It
-/// hides changes of this machine's addresses, at which Chromium would fail pending requests.
+/// hides changes of this machine's addresses, because Chromium aborts pending requests after such
+/// a change.
 fn build_netlink_shim(dir: &Path) -> Vec<(String, String)> {
     if !cfg!(target_os = "linux") {
         return Vec::new();
@@ -78,8 +81,8 @@ pub fn exists() -> bool {
 }
 
 impl Browser {
-    /// Starts a browser with a window of this width. Without `has_scripts`, JavaScript is disabled.
-    pub async fn open(width: u32, has_scripts: bool) -> Browser {
+    /// Starts a browser with a window of this width.
+    pub async fn open(width: u32, is_javascript_enabled: bool) -> Browser {
         let dir = tempfile::tempdir().unwrap();
         let port = kv_process::ports::reserve(1).unwrap();
         let driver = Program {
@@ -110,7 +113,7 @@ impl Browser {
             &profile,
         ];
         // In Chromium's content settings, 1 allows and 2 blocks.
-        let javascript_setting = if has_scripts { 1 } else { 2 };
+        let javascript_setting = if is_javascript_enabled { 1 } else { 2 };
         let options = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {
             "args": arguments,
             "prefs": {"profile.managed_default_content_settings.javascript": javascript_setting, "download.default_directory": dir.path()},
@@ -142,7 +145,7 @@ impl Browser {
             _driver: driver,
             _dir: dir,
         };
-        browser.resize(width, 900).await;
+        browser.resize(width, INITIAL_HEIGHT).await;
         browser
     }
 
@@ -292,12 +295,12 @@ impl Browser {
 
     /// Presses the Tab key until the focus is on the element with this text or label.
     pub async fn tab_to(&self, text: &str) {
-        let focused = "const it = document.activeElement; \
+        let focused_text_script = "const it = document.activeElement; \
                        const text = it.ariaLabel ?? it.labels?.[0]?.textContent ?? it.textContent; \
                        return text.replace(/\\s+/g, ' ').trim()";
         for _ in 0..TABS_MAX {
             self.type_keys(TAB).await;
-            if self.run(focused).await == text {
+            if self.run(focused_text_script).await == text {
                 return;
             }
         }

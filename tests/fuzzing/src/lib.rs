@@ -23,6 +23,8 @@ const ARBITRARY_BYTES_MAX: usize = 512;
 /// If this environment variable is set, [`run_as_property_test`] adds the valid encodings to the
 /// corpus.
 const SAVE_SEEDS_VARIABLE: &str = "QUORATE_FUZZ_KEEP";
+/// The file to which a property test writes the input that made it fail.
+const FAILING_INPUT_FILE: &str = "twin";
 /// File name prefix of valid encodings in the corpus.
 const VALID_PREFIX: &str = "valid-";
 
@@ -71,8 +73,8 @@ fn check_random_inputs(
         Ok(()) => {}
         Err(TestError::Abort(reason)) => panic!("{target}: {reason}"),
         Err(TestError::Fail(reason, input)) => {
-            // The file is named after the property test of a fuzz target, which is called `twin`.
-            let file = write_input(&fuzz_dir().join("artifacts").join(target), "twin", &input);
+            let dir = fuzz_dir().join("artifacts").join(target);
+            let file = write_input(&dir, FAILING_INPUT_FILE, &input);
             panic!("{target}: {reason}\nthe input is in {}", file.display());
         }
     }
@@ -84,7 +86,8 @@ fn fuzz_dir() -> PathBuf {
 
 /// The corpus of a target, sorted by file name.
 fn corpus(target: &str) -> Vec<Vec<u8>> {
-    read_corpus_files(target, "")
+    let any_prefix = "";
+    read_corpus_files(target, any_prefix)
 }
 
 /// The valid encodings in the corpus of a target.

@@ -4,32 +4,32 @@ use proptest::{prelude::*, sample::Index};
 
 /// Maximum number of changes to an input.
 const EDITS_MAX: usize = 6;
-/// Maximum number of bytes moved by a change. Larger inputs would not find more.
-const MOVED_BYTES_MAX: usize = 64;
+/// Maximum number of bytes that one change removes or copies. Larger inputs would not find more.
+const EDITED_BYTES_MAX: usize = 64;
 
 /// A change to an input.
 #[derive(Clone, Debug)]
 enum Edit {
-    /// Flips a bit.
-    Flip { at: Index, bit: u8 },
+    /// Flips one bit of a byte.
+    FlipBit { at: Index, bit: u8 },
     /// Overwrites bytes with a number, to create wrong lengths and counts.
-    Number {
+    WriteNumber {
         at: Index,
         width: usize,
         number: u64,
     },
-    /// Removes bytes.
-    Cut { at: Index, count: usize },
-    /// Truncates the input.
-    End { at: Index },
+    /// Removes up to `count` bytes.
+    Remove { at: Index, count: usize },
+    /// Removes all bytes from `at` onwards.
+    Truncate { at: Index },
     /// Inserts a copy of other bytes of the input.
-    Repeat {
+    Duplicate {
         from: Index,
         count: usize,
         to: Index,
     },
     /// Inserts bytes from another input.
-    Splice {
+    InsertFromOtherInput {
         other: Index,
         from: Index,
         count: usize,
@@ -52,18 +52,22 @@ pub(crate) fn mutated_inputs(inputs: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<
 }
 
 fn any_edit() -> impl Strategy<Value = Edit> {
-    let place = any::<Index>;
-    let count = || 1..=MOVED_BYTES_MAX;
+    let any_index = any::<Index>;
+    let count = || 1..=EDITED_BYTES_MAX;
+    // The numbers before the arrows are relative weights.
     prop_oneof![
-        4 => (place(), 0..8_u8).prop_map(|(at, bit)| Edit::Flip { at, bit }),
-        4 => (place(), prop::sample::select(&[1_usize, 2, 4, 8]), any_number())
-            .prop_map(|(at, width, number)| Edit::Number { at, width, number }),
-        2 => (place(), count()).prop_map(|(at, count)| Edit::Cut { at, count }),
-        1 => place().prop_map(|at| Edit::End { at }),
-        2 => (place(), count(), place()).prop_map(|(from, count, to)| Edit::Repeat { from, count, to }),
-        2 => (place(), place(), count(), place())
-            .prop_map(|(other, from, count, to)| Edit::Splice { other, from, count, to }),
-        2 => (place(), prop::collection::vec(any::<u8>(), 1..9))
+        4 => (any_index(), 0..8_u8).prop_map(|(at, bit)| Edit::FlipBit { at, bit }),
+        4 => (any_index(), prop::sample::select(&[1_usize, 2, 4, 8]), any_number())
+            .prop_map(|(at, width, number)| Edit::WriteNumber { at, width, number }),
+        2 => (any_index(), count()).prop_map(|(at, count)| Edit::Remove { at, count }),
+        1 => any_index().prop_map(|at| Edit::Truncate { at }),
+        2 => (any_index(), count(), any_index())
+            .prop_map(|(from, count, to)| Edit::Duplicate { from, count, to }),
+        2 => (any_index(), any_index(), count(), any_index())
+            .prop_map(|(other, from, count, to)| {
+                Edit::InsertFromOtherInput { other, from, count, to }
+            }),
+        2 => (any_index(), prop::collection::vec(any::<u8>(), 1..9))
             .prop_map(|(at, bytes)| Edit::Insert { at, bytes }),
     ]
 }
@@ -92,12 +96,12 @@ impl Edit {
         // The position after the last byte counts too, so that an empty input has one to choose.
         let position_count = input.len() + 1;
         match self {
-            Edit::Flip { at, bit } => {
+            Edit::FlipBit { at, bit } => {
                 if let Some(byte) = input.get_mut(at.index(position_count)) {
                     *byte ^= 1 << bit;
                 }
             }
-            Edit::Number { at, width, number } => {
+            Edit::WriteNumber { at, width, number } => {
                 let bytes = number.to_le_bytes();
                 for (byte, new) in input
                     .iter_mut()
@@ -107,16 +111,16 @@ impl Edit {
                     *byte = *new;
                 }
             }
-            Edit::Cut { at, count } => {
+            Edit::Remove { at, count } => {
                 let at = at.index(position_count);
                 input.drain(at..(at + count).min(input.len()));
             }
-            Edit::End { at } => input.truncate(at.index(position_count)),
-            Edit::Repeat { from, count, to } => {
-                let moved = copy_range(input, from, *count);
-                insert(input, to, moved);
+            Edit::Truncate { at } => input.truncate(at.index(position_count)),
+            Edit::Duplicate { from, count, to } => {
+                let copied = copy_range(input, from, *count);
+                insert(input, to, copied);
             }
-            Edit::Splice {
+            Edit::InsertFromOtherInput {
                 other,
                 from,
                 count,

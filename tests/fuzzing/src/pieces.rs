@@ -1,8 +1,9 @@
-//! Inputs with several parts, each preceded by its length in two bytes.
+//! Lets one fuzz input carry several byte strings, or pieces, each preceded by its length in two
+//! bytes.
 //!
 //! Any sequence of bytes is valid in this format, so modified inputs are still valid.
 
-/// Splits an input into its parts. If the input is too short, the last part is truncated.
+/// Splits an input into its pieces. If the input is too short, the last piece is truncated.
 pub fn pieces(mut input: &[u8]) -> Vec<&[u8]> {
     let mut pieces = Vec::new();
     while let Some((length, rest)) = input.split_first_chunk() {
@@ -14,10 +15,10 @@ pub fn pieces(mut input: &[u8]) -> Vec<&[u8]> {
     pieces
 }
 
-/// Joins parts to an input.
+/// Joins pieces into one input. This is the inverse of [`pieces`].
 ///
 /// # Panics
-/// If a part is 64 KiB or longer.
+/// If a piece is 64 KiB or longer.
 pub fn join<P: AsRef<[u8]>>(pieces: impl IntoIterator<Item = P>) -> Vec<u8> {
     let mut input = Vec::new();
     for piece in pieces {

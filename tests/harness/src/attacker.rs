@@ -17,7 +17,7 @@ const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Timeout for requests that must get a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One connection.
+/// One HTTP/2 connection of the misbehaving client.
 pub struct Attacker {
     sender: SendRequest<Bytes>,
     address: String,
@@ -26,7 +26,7 @@ pub struct Attacker {
 /// A call in flight. Dropping it cancels the call.
 pub struct Call {
     response: ResponseFuture,
-    upload: SendStream<Bytes>,
+    request_stream: SendStream<Bytes>,
 }
 
 /// A message as gRPC frames it: a zero byte for "not compressed", the length, and the encoding.
@@ -61,7 +61,8 @@ impl Attacker {
 
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(CONNECTION_WINDOW);
-        // h2 takes responses to the many calls that the attacker cancels for errors of the server.
+        // h2 counts responses to cancelled calls as errors of the server, and by default closes the
+        // connection after too many.
         builder.max_local_error_reset_streams(None);
         let (sender, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
@@ -88,12 +89,15 @@ impl Attacker {
         }
 
         let end_of_stream = false;
-        let (response, mut upload) = self
+        let (response, mut request_stream) = self
             .sender
             .send_request(request.body(()).unwrap(), end_of_stream)
             .unwrap();
-        upload.send_data(bytes, end_of_stream).unwrap();
-        Call { response, upload }
+        request_stream.send_data(bytes, end_of_stream).unwrap();
+        Call {
+            response,
+            request_stream,
+        }
     }
 }
 
@@ -101,12 +105,14 @@ impl Call {
     /// Ends the request stream.
     pub fn end(&mut self) {
         let end_of_stream = true;
-        self.upload.send_data(Bytes::new(), end_of_stream).unwrap();
+        self.request_stream
+            .send_data(Bytes::new(), end_of_stream)
+            .unwrap();
     }
 
     /// Cancels the call.
     pub fn cancel(mut self) {
-        self.upload.send_reset(Reason::CANCEL);
+        self.request_stream.send_reset(Reason::CANCEL);
     }
 
     /// Waits for the start of the response. Returns an empty string and the first bytes if data

@@ -1,5 +1,5 @@
-//! A simple browser for registering names: it opens the page, fills in and submits the form, and
-//! follows the redirect.
+//! A simulated user of the sample web app, in which users register their names. It opens the page,
+//! fills in and submits the form, and follows the redirect.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// For how long a page that waits for the store is reloaded. It only ends a test that hangs.
-const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before the page reconnects.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ pub struct Browser {
 
 struct Form {
     action: String,
-    field: String,
+    field_name: String,
 }
 
 impl Browser {
@@ -67,7 +67,7 @@ impl Browser {
     /// Like [`Browser::page`], but reloads while the web app responds with the page that asks the
     /// browser to wait for the store. On a busy machine, that happens even without any fault.
     async fn load_page_with_retries(&self, path: &str) -> Result<(u16, String), String> {
-        let deadline = Instant::now() + WAITING_TIMEOUT;
+        let deadline = Instant::now() + RELOAD_TIMEOUT;
         loop {
             let (status, html) = self.page(path).await?;
             let is_waiting = matches!(status, 503 | 504) && html.contains("http-equiv=\"refresh\"");
@@ -96,7 +96,7 @@ impl Browser {
         let request = self
             .http
             .post(format!("{}{}", self.site, form.action))
-            .form(&[(form.field.as_str(), name)]);
+            .form(&[(form.field_name.as_str(), name)]);
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         match response.status().as_u16() {
             303 => {}
@@ -164,21 +164,22 @@ pub struct Listener {
 }
 
 impl Browser {
-    /// Opens the newest page and listens for new names.
+    /// Opens the front page and listens for new names.
     pub async fn listen(&self) -> Listener {
         let mut listener = Listener {
             browser: Browser::new(self.site.clone()),
             // Without a timeout, because the response never ends.
             http: reqwest::Client::builder().no_proxy().build().unwrap(),
-            last_event_id: self.revision().await.unwrap(),
+            last_event_id: self.front_page_revision().await.unwrap(),
             stream: None,
         };
         listener.connect().await.unwrap();
         listener
     }
 
-    /// The revision of the newest page, which must contain the script.
-    async fn revision(&self) -> Result<String, String> {
+    /// The store revision at which the front page was rendered. Fails unless the page contains the
+    /// script for live updates.
+    async fn front_page_revision(&self) -> Result<String, String> {
         let (status, html) = self.page("/").await?;
         let value = html
             .split("data-revision=\"")
@@ -193,6 +194,14 @@ impl Browser {
             )),
         }
     }
+}
+
+/// A server-sent event of the web app.
+enum PageEvent {
+    /// These names were registered.
+    Names(Vec<String>),
+    /// The web app cannot deliver some earlier events.
+    Missed,
 }
 
 impl Listener {
@@ -216,11 +225,11 @@ impl Listener {
     pub async fn next(&mut self) -> Vec<String> {
         loop {
             match self.parse_next_event() {
-                Some(names) if !names.is_empty() => return names,
-                // Events were missed: the page reloads the list and continues from there.
-                Some(_) => {
+                Some(PageEvent::Names(names)) if !names.is_empty() => return names,
+                // After missed events, the page reloads the list and continues from there.
+                Some(PageEvent::Missed | PageEvent::Names(_)) => {
                     self.stream = None;
-                    self.last_event_id = self.browser.revision().await.unwrap();
+                    self.last_event_id = self.browser.front_page_revision().await.unwrap();
                 }
                 None => {}
             }
@@ -233,6 +242,7 @@ impl Listener {
                 (Ok(Some(bytes)), Some((_, text))) => {
                     text.push_str(std::str::from_utf8(&bytes).unwrap())
                 }
+                // The stream has ended, has failed, or is not open.
                 _ => {
                     self.stream = None;
                     tokio::time::sleep(RECONNECT_DELAY).await;
@@ -242,16 +252,15 @@ impl Listener {
         }
     }
 
-    /// Parses the next event from the received data. Returns its names, an empty list if events
-    /// were missed, or `None` if more data are needed.
-    fn parse_next_event(&mut self) -> Option<Vec<String>> {
+    /// Parses the next event from the received data. Returns `None` if more data are needed.
+    fn parse_next_event(&mut self) -> Option<PageEvent> {
         let (_, text) = self.stream.as_mut()?;
         while let Some((event, rest)) = text.split_once("\n\n") {
             let event = event.to_owned();
             let rest = rest.to_owned();
             *text = rest;
 
-            let values = |field: &str| {
+            let field_values = |field: &str| {
                 let lines = event.lines().filter_map(|line| line.split_once(": "));
                 lines
                     .filter(|(name, _)| *name == field)
@@ -259,16 +268,17 @@ impl Listener {
                     .collect::<Vec<_>>()
             };
 
-            if values("event") == ["missed"] {
-                return Some(Vec::new());
+            if field_values("event") == ["missed"] {
+                return Some(PageEvent::Missed);
             }
-            if values("event") == ["names"] {
-                self.last_event_id = values("id").concat();
-                let rows = values("data").join("\n");
+            if field_values("event") == ["names"] {
+                self.last_event_id = field_values("id").concat();
+                // The data are rows of an HTML table.
+                let rows = field_values("data").join("\n");
                 let names = rows.split("<td class=\"name\">").skip(1);
                 let names =
                     names.filter_map(|cell| cell.split("<bdi>").nth(1)?.split("</bdi>").next());
-                return Some(names.map(str::to_owned).collect());
+                return Some(PageEvent::Names(names.map(str::to_owned).collect()));
             }
         }
         None
@@ -292,7 +302,7 @@ fn find_post_form(html: &str) -> Form {
 
     Form {
         action: attribute(form, "action").expect("the form has an action"),
-        field: attribute(input, "name").expect("the field has a name"),
+        field_name: attribute(input, "name").expect("the field has a name"),
     }
 }
 

@@ -1,5 +1,5 @@
-//! A cluster of real processes: its faults, and what tests wait for. [`Launcher`](super::Launcher)
-//! makes one.
+//! A cluster of real processes, with methods to stop its nodes and to wait for their state.
+//! [`Launcher`](super::Launcher) creates one.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ pub struct StateHash {
     pub hash: u32,
 }
 
-/// What stays the same for a node over all its starts.
+/// The name, URLs and directory of a node, which stay the same across restarts.
 pub struct Member {
     /// The value of `--name`.
     pub name: String,
@@ -91,7 +91,7 @@ impl Cluster {
         Client::new(Config::new(urls)).unwrap()
     }
 
-    /// The nodes that the test has started, and not stopped since.
+    /// The indexes of the nodes that the test has started, and not stopped since.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|index| self.nodes[*index].is_started())
@@ -181,7 +181,8 @@ impl Cluster {
             let mut hashes = Vec::new();
             for index in self.running() {
                 let member = &self.members[index];
-                let response = client.hash_kv(&member.client_url, 0).await;
+                let latest_revision = 0;
+                let response = client.hash_kv(&member.client_url, latest_revision).await;
                 let response = response.map_err(|error| format!("{}: {error}", member.name))?;
                 hashes.push(StateHash {
                     revision: response.hash_revision,

@@ -36,14 +36,14 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
     library
 });
 
-/// What happens at an operation.
+/// The kind of fault that is injected at a file operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL before it, or in the middle of a write.
+    /// The process gets SIGKILL before the operation, or in the middle of a write.
     Kill,
-    /// ENOSPC for it, and for all later ones that may need space.
+    /// The operation fails with ENOSPC, as do all later ones that may need space.
     Full,
-    /// EIO for it alone.
+    /// Only this operation fails, with EIO.
     Io,
 }
 
@@ -72,7 +72,8 @@ pub struct Point {
     pub operation: String,
     /// Such as `wal/N.wal`, or `*` for any.
     pub file: String,
-    /// From 1. With 0, operations are only listed.
+    /// Which occurrence fails, counting from 1. With 0, none fails, and operations are only
+    /// recorded.
     pub nth: usize,
 }
 
@@ -128,26 +129,29 @@ impl FaultyDisk {
     /// Injects the fault at `point`, counting operations from now on. This works only once for each
     /// start of the node.
     pub fn fail_at(&self, point: &Point) {
-        self.write("trace", "");
-        self.write("hit", "");
-        self.write("plan", &point.to_string());
+        self.write_control_file("trace", "");
+        self.write_control_file("hit", "");
+        self.write_control_file("plan", &point.to_string());
     }
 
     /// Lets all operations succeed again.
     pub fn clear_fault(&self) {
-        self.write("plan", "");
+        self.write_control_file("plan", "");
     }
 
     /// The operation that has failed, and its file.
     pub fn hit(&self) -> Option<String> {
-        self.read("hit").lines().next().map(str::to_owned)
+        self.read_control_file("hit")
+            .lines()
+            .next()
+            .map(str::to_owned)
     }
 
-    /// How often each operation was done on each kind of file.
+    /// How often each operation was done on each kind of file, keyed by `(operation, file)`.
     pub fn operations(&self) -> BTreeMap<(String, String), usize> {
         let mut counts = BTreeMap::new();
         for (operation, file) in self
-            .read("trace")
+            .read_control_file("trace")
             .lines()
             .filter_map(|line| line.split_once(' '))
         {
@@ -160,11 +164,11 @@ impl FaultyDisk {
 
     /// Writes one of the files beside the data directory that are shared with the library: `plan`
     /// describes the fault, `trace` lists all operations, and `hit` names the one that has failed.
-    fn write(&self, extension: &str, text: &str) {
+    fn write_control_file(&self, extension: &str, text: &str) {
         fs::write(self.data_dir.with_extension(extension), text).unwrap();
     }
 
-    fn read(&self, extension: &str) -> String {
+    fn read_control_file(&self, extension: &str) -> String {
         fs::read_to_string(self.data_dir.with_extension(extension)).unwrap()
     }
 }

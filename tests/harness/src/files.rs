@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
+const GROUP_AND_OTHER_PERMISSIONS: u32 = 0o077;
+
 /// Sets the umask to 0, so that new files are accessible to everyone unless the process restricts
 /// them.
 pub fn clear_umask() {
@@ -14,12 +16,12 @@ pub fn clear_umask() {
 }
 
 /// Makes a path and everything below it accessible to everyone.
-pub fn open(path: &Path) {
+pub fn open_to_all(path: &Path) {
     let mode = if path.is_dir() { 0o777 } else { 0o666 };
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     if path.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
-            open(&entry.unwrap().path());
+            open_to_all(&entry.unwrap().path());
         }
     }
 }
@@ -31,7 +33,7 @@ pub fn open(path: &Path) {
 pub fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut accessible = Vec::new();
-    if metadata.permissions().mode() & 0o077 != 0 {
+    if metadata.permissions().mode() & GROUP_AND_OTHER_PERMISSIONS != 0 {
         accessible.push(path.to_owned());
     }
     if metadata.is_dir() {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kv_process::child::NodeFlags;
+use quorate_oracle::dir as etcd_install_dir;
 
 use super::cluster::{Cluster, Member};
 use super::{Process, free_ports};
@@ -18,7 +19,7 @@ use super::{Process, free_ports};
 #[must_use]
 pub struct Launcher {
     size: usize,
-    prefix: String,
+    name_prefix: String,
     dir: Option<PathBuf>,
     scheme: &'static str,
     peer_urls: Option<Vec<String>>,
@@ -34,7 +35,7 @@ impl Launcher {
     pub fn new(size: usize) -> Launcher {
         Launcher {
             size,
-            prefix: "n".to_owned(),
+            name_prefix: "n".to_owned(),
             dir: None,
             scheme: "http",
             peer_urls: None,
@@ -47,7 +48,7 @@ impl Launcher {
 
     /// Names the nodes `PREFIX1`, `PREFIX2`, …, so that several clusters can share a directory.
     pub fn named(mut self, prefix: &str) -> Launcher {
-        self.prefix = prefix.to_owned();
+        self.name_prefix = prefix.to_owned();
         self
     }
 
@@ -117,7 +118,7 @@ impl Launcher {
                 .to_owned(),
         };
 
-        let members = self.members(&dir);
+        let members = self.allocate_members(&dir);
         Cluster {
             nodes: members
                 .iter()
@@ -130,13 +131,14 @@ impl Launcher {
         }
     }
 
-    fn members(&self, dir: &Path) -> Vec<Member> {
+    fn allocate_members(&self, dir: &Path) -> Vec<Member> {
+        // Each node has a client port, followed by a peer port.
         let first_port = usize::from(free_ports(u16::try_from(2 * self.size).unwrap()));
         let url = |offset: usize| format!("{}://127.0.0.1:{}", self.scheme, first_port + offset);
 
         (0..self.size)
             .map(|index| {
-                let name = format!("{}{}", self.prefix, index + 1);
+                let name = format!("{}{}", self.name_prefix, index + 1);
                 Member {
                     data_dir: dir.join(&name),
                     name,
@@ -153,7 +155,7 @@ impl Launcher {
     fn prepare_node(&self, member: &Member, members: &[Member], dir: &Path) -> Process {
         let mut node = Process::prepared(&member.name, dir, Vec::new());
         if self.is_etcd {
-            node.program().binary = quorate_oracle::dir().join("etcd");
+            node.program().binary = etcd_install_dir().join("etcd");
         } else {
             node.add_flags(["node"]);
         }

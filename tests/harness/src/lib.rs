@@ -47,11 +47,8 @@ pub use browser::{Browser, Listener, Outcome};
 pub use cluster::{Cluster, Member, StateHash};
 // `Finished` is the exit status and output of a command.
 pub use command::{Execute, Finished, client_command, quorate, quorate_dir, quorate_path};
-// A `Point` places a fault at the nth operation of one kind on one kind of file.
 pub use disk_faults::{Fault, FaultyDisk, Point};
-// `open_to_all` makes files accessible to everyone. `open_to_others` only lists the files that
-// users other than the owner can access.
-pub use files::{clear_umask, open as open_to_all, open_to_others};
+pub use files::{clear_umask, open_to_all, open_to_others};
 pub use keys::{put, put_eventually, put_request};
 pub use launcher::{Launcher, single_node};
 pub use load::{Load, WriteOutcomes};

@@ -81,13 +81,13 @@ impl Process {
         }
     }
 
-    /// Starts a process that has ended again, with the same arguments.
+    /// Starts a process that is only prepared, or that has ended.
     pub fn start_again(&mut self) {
         let started = self.process.start();
-        started.unwrap_or_else(|error| self.fail(&error));
+        started.unwrap_or_else(|error| self.panic_with_log(&error));
     }
 
-    fn fail(&self, error: &io::Error) -> ! {
+    fn panic_with_log(&self, error: &io::Error) -> ! {
         panic!("{}: {error}\n{}", self.name, self.log_tail())
     }
 
@@ -123,7 +123,7 @@ impl Process {
         self.is_started()
     }
 
-    /// Whether the process is running, for one that may end by itself.
+    /// Whether the process is running, without a panic if it has exited.
     pub fn is_alive(&mut self) -> bool {
         // If the process has ended, `exit_status` marks it as no longer started.
         self.process.exit_status().unwrap();
@@ -187,13 +187,13 @@ impl Process {
     /// `timeout`.
     pub async fn terminate(&mut self, timeout: Duration) -> ExitStatus {
         let result = self.process.terminate(timeout).await;
-        result.unwrap_or_else(|error| self.fail(&error))
+        result.unwrap_or_else(|error| self.panic_with_log(&error))
     }
 
     /// Waits until the process has ended. Panics if that takes longer than `timeout`.
     pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         let result = self.process.wait(timeout).await;
-        result.unwrap_or_else(|error| self.fail(&error))
+        result.unwrap_or_else(|error| self.panic_with_log(&error))
     }
 
     /// The standard output and standard error of the process.

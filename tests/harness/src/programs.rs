@@ -1,5 +1,5 @@
-//! The programs of other packages, for tests: cargo builds only the programs of the package that is
-//! tested.
+//! Finds and builds the binaries of other packages, because `cargo test` builds only those of the
+//! package under test.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -26,6 +26,8 @@ struct Ports {
 }
 
 impl Ports {
+    const COUNT: u16 = 5;
+
     fn kv(self) -> u16 {
         self.first
     }
@@ -88,8 +90,8 @@ fn start_web_app(ports: Ports, index: u16, dir: &Path) -> Process {
 impl System {
     /// Starts all processes and waits until they are ready.
     pub async fn start(nodes: usize) -> System {
-        // With the default of 500 ms, the balancer would take a server on a busy machine for
-        // frozen, and close its connections.
+        // With the default of 500 ms, the balancer would mark a server on a busy machine as down,
+        // and close its connections.
         System::start_with_balancer_flags(nodes, &["--check-timeout", "10s"]).await
     }
 
@@ -99,7 +101,7 @@ impl System {
         cluster.start_all();
 
         let ports = Ports {
-            first: free_ports(5),
+            first: free_ports(Ports::COUNT),
         };
         let mut system = System {
             balancer: start_balancer(ports, &cluster, flags),
@@ -126,9 +128,9 @@ impl System {
     /// Waits until all running processes are ready. Panics if one has ended unexpectedly.
     pub async fn ready(&mut self) {
         self.cluster.ready().await;
-        let probes = [self.ports.stats(), self.ports.web(0), self.ports.web(1)];
+        let readiness_ports = [self.ports.stats(), self.ports.web(0), self.ports.web(1)];
         let processes = std::iter::once(&mut self.balancer).chain(&mut self.web);
-        for (process, port) in processes.zip(probes) {
+        for (process, port) in processes.zip(readiness_ports) {
             let is_running = process.check();
             if is_running {
                 process.until_ok(&format!("{}/readyz", url(port))).await;
@@ -168,10 +170,9 @@ impl System {
 
     /// The number of backends in the balancer's pool of this kind, and how many of them are usable.
     async fn backend_counts(&self, kind: &str) -> Result<(usize, u64), String> {
-        let stats = Browser::new(url(self.ports.stats()))
+        let (_status, stats) = Browser::new(url(self.ports.stats()))
             .page("/stats.json")
-            .await?
-            .1;
+            .await?;
         let stats: serde_json::Value =
             serde_json::from_str(&stats).map_err(|error| error.to_string())?;
 

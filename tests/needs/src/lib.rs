@@ -50,7 +50,7 @@ impl Need {
             SkipReporting::Ci => {
                 panic!("this test needs {what}, and with CI=true no test is skipped: {cure}")
             }
-            SkipReporting::None => {
+            SkipReporting::Impossible => {
                 panic!("this test needs {what}: {cure}, or let scripts/test skip it")
             }
             SkipReporting::List(path) => File::options()
@@ -69,15 +69,16 @@ impl Need {
     }
 }
 
-/// Who learns that a test was skipped.
+/// How a skipped test is reported.
 enum SkipReporting {
     /// No test may be skipped in CI, so the test fails.
     Ci,
-    /// `scripts/test`, which counts the lines of this file.
+    /// A line is appended to this file, which `scripts/test` summarizes.
     List(PathBuf),
+    /// A line is written to standard error.
     Terminal,
-    /// Nobody, because nextest hides all output of a test that passes. The test fails instead.
-    None,
+    /// nextest hides all output of a test that passes, so the test fails instead.
+    Impossible,
 }
 
 impl SkipReporting {
@@ -87,7 +88,7 @@ impl SkipReporting {
         } else if let Some(list) = env::var_os(SKIP_LIST_VARIABLE) {
             SkipReporting::List(list.into())
         } else if env::var_os("NEXTEST").is_some() {
-            SkipReporting::None
+            SkipReporting::Impossible
         } else {
             SkipReporting::Terminal
         }

@@ -48,12 +48,13 @@ pub fn is_installed() -> bool {
 /// Whether the installed etcd is release 3.`minor`, or a later one.
 #[must_use]
 pub fn is_at_least(minor: u32) -> bool {
-    static INSTALLED: LazyLock<u32> = LazyLock::new(|| {
+    static INSTALLED_MINOR: LazyLock<u32> = LazyLock::new(|| {
         let output = Command::new(dir().join("etcd")).arg("--version").output();
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        // The output starts like `etcd Version: 3.5.1`.
         text.split('.').nth(1).unwrap().parse().unwrap()
     });
-    *INSTALLED >= minor
+    *INSTALLED_MINOR >= minor
 }
 
 /// A running etcd of one node. Killed when dropped.

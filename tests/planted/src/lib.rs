@@ -1,4 +1,5 @@
-//! Deliberate bugs in consensus, log, store and APIs. They show that the tests find such mistakes.
+//! The catalog of planted bugs in consensus, log, store and APIs. Each is a [`Mistake`], which a
+//! test can enable to show that the simulation detects it.
 //!
 //! Their code is behind the cargo feature `planted`, which only `quorate-sim` and `kv-node-tests`
 //! enable. `cargo build` therefore omits it. With `--workspace`, as in `scripts/build`, cargo
@@ -368,8 +369,11 @@ pub fn is_enabled(name: &str) -> bool {
         .is_some_and(|chosen| chosen.name == name)
 }
 
-/// Does something wrong if a mistake is enabled, or gives a variable a wrong value. Crates call it
-/// through their own macro `test_only_bug`, which does nothing without the feature `planted`.
+/// Runs the faulty code of a mistake if that is enabled. `when!("name" => let x = wrong)` replaces
+/// the value of `x`, and `when!("name" if condition => statement)` runs a statement.
+///
+/// Crates call it through their own macro `test_only_bug`, which does nothing without the feature
+/// `planted`.
 #[macro_export]
 macro_rules! when {
     ($name:literal => let $variable:ident = $wrong:expr) => {

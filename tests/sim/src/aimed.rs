@@ -1,5 +1,5 @@
-//! Plans with faults that random schedules hardly ever produce: they need a certain moment, or a
-//! cluster in which nothing else goes wrong.
+//! Plans with aimed faults, which target one specific race. Random schedules hardly ever produce
+//! them, because they need precise timing, or a cluster in which nothing else goes wrong.
 //!
 //! A `Plan` describes one run of the simulation. `Weather` is the delay and packet loss of its
 //! network.
@@ -55,7 +55,9 @@ impl AimedFault {
 /// Three nodes with the default timeouts, fast disks and a fast network, whose clients share one
 /// key.
 fn plan_without_faults(seed: u64) -> Plan {
-    let plan = Plan::random(seed, 0);
+    // The caller sets the duration, and with 0 no faults are drawn.
+    let duration_s = 0;
+    let plan = Plan::random(seed, duration_s);
     Plan {
         cluster: ClusterSettings {
             nodes: 3,
@@ -77,6 +79,7 @@ fn plan_without_faults(seed: u64) -> Plan {
             tenants: 0,
             keys: 1,
             pause_ms_max: 200,
+            // This disables compactions.
             compaction_ms_max: 0,
             // Clients that import, undo and revert keys.
             operators: 0,
@@ -119,15 +122,17 @@ fn schedule_late_read_index(plan: &mut Plan) -> Vec<ScheduledFault> {
     // Many short delays, because a stale read needs an index that was requested before the first
     // write of its delay.
     let mut faults = Vec::new();
-    for round in 1..plan.duration_s * 4 {
-        let to = round as usize % 3;
+    let rounds_per_second = 4;
+    for round in 1..plan.duration_s * rounds_per_second {
+        let delayed = round as usize % 3;
+        // Cuts the links from the other two nodes, which delays their messages.
         let fault = Fault::Cut {
-            links: vec![((to + 1) % 3, to), ((to + 2) % 3, to)],
+            links: vec![((delayed + 1) % 3, delayed), ((delayed + 2) % 3, delayed)],
             // Too short for an election or a leader transfer.
             for_ms: 180,
         };
         faults.push(ScheduledFault {
-            at_ms: round * 250,
+            at_ms: round * 1000 / rounds_per_second,
             fault,
         });
     }
@@ -136,9 +141,10 @@ fn schedule_late_read_index(plan: &mut Plan) -> Vec<ScheduledFault> {
 
 /// Replaces the faults of some seeds.
 fn substitute_aimed_faults(mut plan: Plan) -> Plan {
+    // The remainders are arbitrary.
     let schedule_faults = match plan.seed % AIMED_EVERY {
         6 => schedule_follower_outages,
-        7 => schedule_crashed_changes,
+        7 => schedule_crashes_during_membership_changes,
         8 => schedule_rollback,
         _ => return plan,
     };
@@ -169,6 +175,7 @@ fn schedule_follower_outages(random: &mut Random, plan: &mut Plan) -> Vec<Schedu
             return faults;
         }
 
+        // An outage may last slightly longer than the election timeout.
         let for_ms = random.in_range(50..election_ms * 5 / 4);
         let fault = Fault::Outage {
             follower: random.below(plan.cluster.nodes as u64 - 1) as usize,
@@ -180,9 +187,12 @@ fn schedule_follower_outages(random: &mut Random, plan: &mut Plan) -> Vec<Schedu
     }
 }
 
-/// Members are removed and added, and the leaders crash at the steps of these changes. In small
-/// clusters, each voter counts.
-fn schedule_crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
+/// Members are removed and added, and the leaders crash at the steps of these changes. The
+/// cluster is small, so that the quorum depends on each voter.
+fn schedule_crashes_during_membership_changes(
+    random: &mut Random,
+    plan: &mut Plan,
+) -> Vec<ScheduledFault> {
     let nodes = *random.pick(&[2, 2, 3]);
     plan.cluster.nodes = nodes;
     let heartbeat_ms = plan.cluster.heartbeat_ms;
@@ -199,16 +209,17 @@ fn schedule_crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Schedul
         };
         let fault = Fault::CrashedChange {
             change: Box::new(change),
-            // One crash for each step. The later steps are only reached if the earlier ones arrive.
+            // The leader crashes once for each membership entry of the change. The first entry is
+            // usually sent, so that the later steps are reached.
             blows: vec![draw_crash(80), draw_crash(30), draw_crash(50)],
         };
         ScheduledFault { at_ms, fault }
     };
 
-    let half_ms = plan.duration_s * 500;
+    let halfway_ms = plan.duration_s * 1000 / 2;
     vec![
         with_leader_crashes(1000, removal),
-        with_leader_crashes(half_ms, Fault::Join { node: nodes }),
+        with_leader_crashes(halfway_ms, Fault::Join { node: nodes }),
     ]
 }
 
@@ -219,8 +230,9 @@ fn schedule_rollback(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault
     let at_ms = random.in_range(1000..5000);
     let fault = Fault::RollBack {
         node: random.below(nodes) as usize,
+        // The age of the copy to which the disk is rolled back.
         by_ms: random.in_range(8000..12_000),
-        // If it was the leader, the others elect a new one meanwhile.
+        // The downtime is long enough for the others to elect a new leader.
         for_ms: plan.cluster.election_ms * 3,
         is_cut_off: random.chance_percent(30),
     };

@@ -15,7 +15,8 @@ use crate::net::{Net, Process};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// From now on, the client's requests come from this process.
+/// Routes the client's requests through the simulated network, with the simulated `process` as
+/// their sender.
 pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
     kv_client::internals::set_connector(client, move |host| {
         let transport = net.client_in_process(process, host);
@@ -25,7 +26,7 @@ pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
 
         let (client_io, server_io) = tokio::io::duplex(BUFFER_BYTES);
         let mut server = http2::Builder::new(TokioExecutor::new());
-        // The date would be that of the real clock.
+        // The `Date` header would use the real clock, which is not deterministic.
         server.auto_date_header(false);
         tokio::spawn(server.serve_connection(TokioIo::new(server_io), service));
         Box::new(client_io)

@@ -8,8 +8,8 @@ use crate::run::Outcome;
 const ACKNOWLEDGED_MIN: u64 = 20;
 
 /// Adds the violations that the checkers find to those found during the run. An undecided verdict
-/// counts as a violation. With `has_unrecorded_writes`, the history lacks the writes of operators
-/// or observers, which have checks of their own.
+/// counts as a violation. With `has_unrecorded_writes`, some simulated clients write keys
+/// without recording that in `history`.
 pub(crate) fn check_history(
     outcome: &mut Outcome,
     history: &[Record],
@@ -17,6 +17,7 @@ pub(crate) fn check_history(
 ) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
+        // Tells the checkers to accept revisions that no recorded operation has created.
         strangers: has_unrecorded_writes,
         ..Settings::default()
     };

@@ -150,8 +150,9 @@ impl PlanSelection {
     }
 }
 
-/// Limit for the CPU time of a run. A run that takes longer hangs.
+/// A run that uses more CPU time than this is considered to hang.
 const CPU_TIME_MAX: Duration = Duration::from_secs(600);
+const HANG_EXIT_CODE: i32 = 3;
 
 /// The message of the first panic, in a task or in the run itself.
 static FIRST_PANIC: OnceLock<String> = OnceLock::new();
@@ -166,15 +167,15 @@ impl Args {
             SimCommand::Simulate(simulate) => simulate.run(),
             SimCommand::Run {
                 selection,
-                plant,
+                plant: mistake_name,
                 verbose,
                 log,
                 history,
                 json,
-                sites,
-                restores,
+                sites: is_multi_site,
+                restores: restore_situation,
             } => {
-                if let Some(name) = plant {
+                if let Some(name) = mistake_name {
                     crate::planted::plant(&name)?;
                 }
                 if let Some(filter) = log {
@@ -188,11 +189,11 @@ impl Args {
                 }
 
                 let seed = selection.seed;
-                let outcome = if sites {
+                let outcome = if is_multi_site {
                     run_in_simulation(seed, async |temp_dir| {
                         Box::pin(crate::sites::run(seed, temp_dir, verbose)).await
                     })?
-                } else if let Some(situation) = restores {
+                } else if let Some(situation) = restore_situation {
                     run_in_simulation(seed, async |temp_dir| {
                         Box::pin(crate::restores::run(seed, situation, temp_dir, verbose)).await
                     })?
@@ -263,7 +264,7 @@ pub(crate) fn run_in_simulation(
 
 /// Ends the process once it has used [`CPU_TIME_MAX`].
 fn exit_at_cpu_time_limit() {
-    // On a busy machine, much more time may pass.
+    // The limit is on CPU time, because a run can take much more real time on a busy machine.
     while Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
         .is_ok_and(|used| used < CPU_TIME_MAX)
     {
@@ -271,7 +272,7 @@ fn exit_at_cpu_time_limit() {
     }
 
     eprintln!("the run hangs: tasks keep running, but simulated time does not advance");
-    std::process::exit(3);
+    std::process::exit(HANG_EXIT_CODE);
 }
 
 /// Runs a plan in this process.

@@ -61,56 +61,56 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     drill.wait_until_healthy(voters=1)
 
 
-class Archive:
-    """A directory stands for the object store."""
+class ClusterWithArchive:
+    """A running cluster with an archive, whose object store is simulated by a directory."""
 
     def __init__(self, drill: Drill) -> None:
         self._folder: Path = drill.folder / "archive"
-        self._away = drill.folder / "archive-away"
+        self._moved_folder = drill.folder / "archive-away"
         self._folder.mkdir()
         self.url = f"file://{self._folder}"
         self.cluster: DrillCluster = drill.create_cluster({"archive": self.url}).start_all()
         self.cluster.leader().must_put("key")
         drill.wait_for_output("quorate status", "has revision")
 
-    def fail(self) -> None:
+    def break_object_store(self) -> None:
         # Puts a file in the directory's place. Nodes would create a missing directory again, and
         # permissions do not stop root.
-        self._folder.rename(self._away)
+        self._folder.rename(self._moved_folder)
         self._folder.touch()
 
-    def repair(self) -> None:
+    def repair_object_store(self) -> None:
         self._folder.unlink()
-        self._away.rename(self._folder)
+        self._moved_folder.rename(self._folder)
 
 
 @scenario("QuorateArchiveBehind")
 def the_store_fails(drill: Drill) -> None:
-    archive = Archive(drill)
-    archive.fail()
+    archive = ClusterWithArchive(drill)
+    archive.break_object_store()
     archive.cluster.leader().must_put("key")
 
     drill.wait_for_status_problem("archive")
     drill.wait_for_output("quorate status", "The archive fails")
 
     drill.run_from_runbook("quorate snapshot save backup.db")
-    archive.repair()
+    archive.repair_object_store()
     drill.wait_for_output("quorate status", "has revision")
     drill.wait_until_healthy()
 
 
 @scenario("QuorateArchiveBehind")
 def the_leader_lacks_the_flag(drill: Drill) -> None:
-    archive = Archive(drill)
+    archive = ClusterWithArchive(drill)
     cluster, node = archive.cluster, archive.cluster.followers()[0]
-    flags = cluster.flags
+    flags_with_archive = cluster.flags
     # The follower restarts without --archive, and its priority makes it the leader.
     cluster.flags = {"leader-priority": 2}
     cluster.restart(node)
 
     drill.wait_for_output("quorate status", "its leader lacks", pattern="--archive")
 
-    cluster.flags = flags
+    cluster.flags = flags_with_archive
     cluster.restart(node)
     drill.wait_for_output("quorate status", "has revision")
     drill.wait_until_healthy()
@@ -118,20 +118,21 @@ def the_leader_lacks_the_flag(drill: Drill) -> None:
 
 @scenario("QuorateArchiveHasGap", "jq")
 def a_client_compacts_during_an_outage(drill: Drill) -> None:
-    archive = Archive(drill)
+    archive = ClusterWithArchive(drill)
     leader = archive.cluster.leader()
-    archive.fail()
+    archive.break_object_store()
     leader.must_put("key")
-    # The leader keeps what it has tried to upload, so only later revisions can be missed.
+    # The leader keeps the changes of a failed upload in memory, so only later revisions can be lost
+    # to the compaction.
     drill.wait("an upload has failed", lambda: leader.metric("quorate_archive_failures_total") > 0)
     for _ in range(10):
         leader.must_put("key")
     drill.run_shell('quorate compact --physical "$(quorate get key -w json | jq .header.revision)"')
-    archive.repair()
+    archive.repair_object_store()
     drill.wait("there is a gap", lambda: leader.metric("quorate_archive_gaps_total") > 0)
 
     drill.wait_for_log(leader.process, "The archive lacks revisions")
-    # Two rows: before the gap, and after it.
+    # The pattern matches two rows of timeline 1: one before the gap, and one after it.
     drill.wait_for_output(
         "quorate archive list URL",
         placeholders={"URL": archive.url},
@@ -145,8 +146,9 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
 def _start_primary_and_standby(drill: Drill) -> tuple[DrillCluster, DrillCluster]:
     primary = drill.create_cluster(size=1, prefix="east").start_all()
     standby = drill.create_cluster({"standby-of": primary.endpoints}, size=1, prefix="west")
+    # Commands now go to the standby, because it is the cluster that was created last.
     standby.start_node(standby.nodes[0])
-    _check_standby_follows(drill, primary, "first")
+    _check_standby_follows(drill, primary, key="first")
     return primary, standby
 
 
@@ -173,12 +175,12 @@ def the_primary_is_down_and_later_replaced(drill: Drill) -> None:
     primary.stop(primary.nodes[0])
     _check_standby_lags(drill, standby, "no endpoint reachable")
     primary.start_all()
-    _check_standby_follows(drill, primary, "second")
+    _check_standby_follows(drill, primary, key="second")
 
     primary.wipe_and_restart()
     _check_standby_lags(drill, standby, "the source has another history")
     standby.wipe_and_restart()
-    _check_standby_follows(drill, primary, "third")
+    _check_standby_follows(drill, primary, key="third")
 
 
 @scenario("QuorateStandbyBehind")

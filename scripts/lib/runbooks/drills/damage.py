@@ -1,4 +1,4 @@
-"""Stores with wrong bits, or with other data than the majority's.
+"""Stores that are corrupt, or whose data differs from the majority's.
 
 `@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
 the operator, and checks that the runbook contains the commands and messages that the test uses.
@@ -13,32 +13,34 @@ from launcher.node import Node
 from ..catalog import scenario
 from ..cluster import DrillCluster
 from ..drill import Drill
-from .space import compact
+from .space import compact_to_current_revision
 
 # Enough values to push the first ones out of memory, and into a file.
-VALUES = 9
-# Where `_write_and_stop` makes the log end. Both exceed what a cluster reaches by starting twice.
+VALUE_COUNT = 9
+# The log position at which both histories in `_create_divergent_member` end. Both numbers exceed
+# what a cluster reaches by starting twice.
 LAST_TERM = 8
 LAST_INDEX = 25
-NO_HARDWARE = "the damage is made in a file"
+HARDWARE_CHECK_SKIP_REASON = "the damage is made in a file"
 
 
 def _write_values(node: Node) -> None:
-    for number in range(VALUES):
+    for number in range(VALUE_COUNT):
         node.must_put(f"key/{number}", MEGABYTE)
 
 
-def _damage(drill: Drill, cluster: DrillCluster, node: Node) -> None:
+def _stop_and_corrupt_value(drill: Drill, cluster: DrillCluster, node: Node) -> None:
     """Leaves the node stopped, with wrong bytes in the value of `key/0`."""
     cluster.stop(node)
-    with min(node.data.glob("store/*/values/*")).open("r+b") as file:
+    oldest_value_file = min(node.data.glob("store/*/values/*"))
+    with oldest_value_file.open("r+b") as file:
         file.seek(MEGABYTE // 2)
         file.write(bytes(64))
     for command in ["dmesg", "smartctl -a DEVICE"]:
-        drill.skip_command(command, NO_HARDWARE)
+        drill.skip_command(command, HARDWARE_CHECK_SKIP_REASON)
 
 
-def _damage_only_copy(drill: Drill) -> tuple[DrillCluster, Node]:
+def _start_single_node_with_corrupt_value(drill: Drill) -> tuple[DrillCluster, Node]:
     cluster = drill.create_cluster({"snapshot-count": 5}, size=1).start_all()
     node = cluster.nodes[0]
     first_segment = min(node.data.glob("wal/*.wal"))
@@ -51,7 +53,7 @@ def _damage_only_copy(drill: Drill) -> tuple[DrillCluster, Node]:
         poll_seconds=0,
     )
 
-    _damage(drill, cluster, node)
+    _stop_and_corrupt_value(drill, cluster, node)
     cluster.start_node(node)
     drill.wait_for_status_problem("store-damaged", node)
     return cluster, node
@@ -62,7 +64,7 @@ def another_member_has_the_value(drill: Drill) -> None:
     cluster = drill.create_cluster().start_all()
     node = cluster.followers()[0]
     _write_values(node)
-    _damage(drill, cluster, node)
+    _stop_and_corrupt_value(drill, cluster, node)
     cluster.start_node(node)
 
     drill.wait_for_log(node.process, "the store is damaged")
@@ -77,20 +79,20 @@ def another_member_has_the_value(drill: Drill) -> None:
 
 @scenario("QuorateStoreDamaged", "jq")
 def the_only_copy_is_deleted(drill: Drill) -> None:
-    _, node = _damage_only_copy(drill)
+    _, node = _start_single_node_with_corrupt_value(drill)
     drill.check(
         "key/0" in drill.wait_for_log(node.process, "no other member has supplied"),
         "the log does not name the key",
     )
 
     drill.run_from_runbook("quorate del KEY", {"KEY": "key/0"})
-    compact(drill)
+    compact_to_current_revision(drill)
     drill.wait_until_healthy(voters=1, allowed_problem="disk-error")
 
 
 @scenario("QuorateStoreDamaged")
 def the_only_copy_is_salvaged(drill: Drill) -> None:
-    cluster, node = _damage_only_copy(drill)
+    cluster, node = _start_single_node_with_corrupt_value(drill)
 
     cluster.stop(node)
     # Exit code 3 means that the backup is partial.
@@ -100,19 +102,19 @@ def the_only_copy_is_salvaged(drill: Drill) -> None:
     drill.check("key/0" in report, "the report does not name the key")
 
     node.data = drill.folder / "restored"
-    member = (
+    member_flags = (
         f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster "
         f"{node.name}={node.peer_url}"
     )
-    drill.run_shell(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
+    drill.run_shell(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member_flags}")
 
     cluster.start_all()
     node.must_put("key/0")
     drill.wait_until_healthy(voters=1)
-    drill.run_shell(f"quorate get key/{VALUES - 1} >/dev/null")
+    drill.run_shell(f"quorate get key/{VALUE_COUNT - 1} >/dev/null")
 
 
-def _write_and_stop(drill: Drill, cluster: DrillCluster, value: str) -> None:
+def _write_and_stop_at_fixed_log_position(drill: Drill, cluster: DrillCluster, value: str) -> None:
     """Starts the cluster, sets `key` to `value`, and stops the cluster.
 
     Its log always ends at the same index, term and leader, so that Raft sees no difference.
@@ -123,9 +125,8 @@ def _write_and_stop(drill: Drill, cluster: DrillCluster, value: str) -> None:
     # Each transfer begins a new term. The one after the loop makes `first` the leader of
     # `LAST_TERM`.
     while cluster.leader().metric("quorate_raft_term") < LAST_TERM - 1:
-        drill.run_shell(
-            f"quorate move-leader {(last if cluster.leader() is second else second).member_id()}"
-        )
+        successor = last if cluster.leader() is second else second
+        drill.run_shell(f"quorate move-leader {successor.member_id()}")
     drill.run_shell(f"quorate move-leader {first.member_id()}")
 
     drill.run_shell(f"quorate put key {value}")
@@ -145,8 +146,10 @@ def _write_and_stop(drill: Drill, cluster: DrillCluster, value: str) -> None:
 
 
 def _create_divergent_member(drill: Drill, cluster: DrillCluster) -> Node:
-    """Lets the same cluster have two pasts, and gives the last member the store of the
-    other one.
+    """Returns a member whose store differs from the others' at the same log position.
+
+    The cluster runs twice from the same copy of its data, and writes a different value each time.
+    The last member then gets its store from the first run.
     """
     cluster.start_all()
     cluster.kill()
@@ -154,13 +157,13 @@ def _create_divergent_member(drill: Drill, cluster: DrillCluster) -> Node:
     for node in cluster.nodes:
         shutil.copytree(node.data, copies / node.name)
 
-    _write_and_stop(drill, cluster, "wrong")
+    _write_and_stop_at_fixed_log_position(drill, cluster, "wrong")
     (divergent.data / "store").rename(copies / "store")
 
     for node in cluster.nodes:
         shutil.rmtree(node.data)
         (copies / node.name).rename(node.data)
-    _write_and_stop(drill, cluster, "right")
+    _write_and_stop_at_fixed_log_position(drill, cluster, "right")
 
     shutil.rmtree(divergent.data / "store")
     (copies / "store").rename(divergent.data / "store")
@@ -178,24 +181,26 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     )
 
     drill.wait_for_status_problem("data-differ", divergent)
-    culprit = divergent.member_id()
-    drill.wait_for_output("quorate status", pattern=f"quorate member remove {culprit}")
-    drill.wait_for_output("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
-    drill.wait_for_output("quorate member list", pattern=f"{culprit} .* {divergent.name} ")
+    divergent_id = divergent.member_id()
+    drill.wait_for_output("quorate status", pattern=f"quorate member remove {divergent_id}")
+    # The list of alarms prints member IDs in decimal.
+    drill.wait_for_output("quorate alarm list", "CORRUPT", pattern=str(int(divergent_id, 16)))
+    drill.wait_for_output("quorate member list", pattern=f"{divergent_id} .* {divergent.name} ")
 
-    hashes = dict(
+    hash_by_url = dict(
         re.findall(
             r"(http://[\d.:]+)\W+(\d+)", drill.run_from_runbook("quorate endpoint hashkv --cluster")
         )
     )
+    hashes = list(hash_by_url.values())
     drill.check(
-        len(hashes) == 3 and list(hashes.values()).count(hashes[divergent.client_url]) == 1,
+        len(hashes) == 3 and hashes.count(hash_by_url[divergent.client_url]) == 1,
         "the hashes do not single the member out",
     )
-    drill.skip_command("dmesg", NO_HARDWARE)
+    drill.skip_command("dmesg", HARDWARE_CHECK_SKIP_REASON)
 
     cluster.stop(divergent)
-    drill.run_from_runbook("quorate member remove ID", {"ID": culprit})
+    drill.run_from_runbook("quorate member remove ID", {"ID": divergent_id})
     drill.run_from_runbook("quorate alarm disarm")
     cluster.replace_disk(divergent)
     drill.wait_until_healthy()

@@ -15,14 +15,14 @@ from ..catalog import scenario
 from ..cluster import DrillCluster
 from ..drill import Drill
 
-FULL_IN_DF = r" 100% "
+DF_FULL_PATTERN = r" 100% "
 
 
 def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
     """Fills the disks, and writes a large value.
 
-    Each call fills them again, because a node frees space by deleting its reserve file, which
-    another program could then take.
+    A node whose disk is full frees space by deleting a file that it keeps as a reserve. Each call
+    therefore fills the disks again, as another program might.
     """
     for disk in disks:
         disk.fill()
@@ -38,13 +38,16 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
     def is_blocked() -> bool:
         _write_to_full_disks(leader, [disks[node] for node in followers])
+        # The failure tolerance is negative if fewer than a quorum of voters are healthy.
         return leader.metric("quorate_autopilot_failure_tolerance") < 0
 
     drill.wait("a majority stores nothing", is_blocked, poll_seconds=0)
 
     drill.wait_for_status_problem("disk-full", *followers)
     drill.wait_for_output("quorate status", "stalled")
-    drill.wait_for_output("df -h DIR", placeholders={"DIR": followers[0].data}, pattern=FULL_IN_DF)
+    drill.wait_for_output(
+        "df -h DIR", placeholders={"DIR": followers[0].data}, pattern=DF_FULL_PATTERN
+    )
     drill.skip_command("dmesg", "a loop device has no errors of hardware")
 
     for node in followers:
@@ -87,7 +90,7 @@ def the_disk_of_a_store_is_full(drill: Drill) -> None:
     drill.wait("the store applies nothing", is_stalled, poll_seconds=0)
 
     drill.wait_for_status_problem("disk-full", node)
-    drill.wait_for_output("df -h DIR", placeholders={"DIR": node.data}, pattern=FULL_IN_DF)
+    drill.wait_for_output("df -h DIR", placeholders={"DIR": node.data}, pattern=DF_FULL_PATTERN)
 
     disk.free()
     drill.wait_until_healthy()
@@ -108,6 +111,7 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
     drill.wait_for_status_problem("disk-stalled", node)
     drill.skip_command("dmesg", "a frozen file system leaves no message")
 
+    # A process that waits for a stuck disk does not exit, even after SIGKILL.
     node.process.may_exit = True
     node.process.send(signal.SIGKILL)
     drill.wait_for_status_problem("member-hangs", node)
@@ -115,7 +119,7 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
         not node.process.has_exited(), "the process has ended although its write has not returned"
     )
 
-    # This stands for detaching the volume, or a reboot.
+    # Thawing the file system simulates detaching the volume, or a reboot.
     disk.thaw()
     node.process.kill()
     shutil.rmtree(drill.folder / "log/quorate")
@@ -128,10 +132,11 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     cluster = drill.create_cluster().start_all()
     node, other = cluster.leader(), cluster.followers()[0]
 
-    # The delay ends with the process, which stands for the faster disk that the next one has.
-    delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
+    # strace delays each sync of this process. The restarted node is not traced, which simulates the
+    # faster disk to which its log is moved below.
+    delay_flags = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
     tracer = drill.processes.start(
-        "strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *delay
+        "strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *delay_flags
     )
     tracer.may_exit = True
     writer = drill.processes.start(
@@ -142,8 +147,8 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
         ETCDCTL_ENDPOINTS=other.client_url,
     )
 
-    syncs = "etcd_disk_wal_fsync_duration_seconds"
-    drill.wait("syncs are slow", lambda: node.metric(f"{syncs}_sum") > 2)
+    sync_metric = "etcd_disk_wal_fsync_duration_seconds"
+    drill.wait("syncs are slow", lambda: node.metric(f"{sync_metric}_sum") > 2)
 
     drill.wait_for_status_problem("disk-slow", node)
     drill.wait_for_output("iostat -x 1 2", "%util", "f_await")
@@ -156,14 +161,14 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     cluster.stop(node)
     (drill.folder / "fast").mkdir()
     # A plain `sync` would wait for all files of the machine.
-    places: dict[str, object] = {
+    placeholders: dict[str, object] = {
         "/var/lib/quorate": node.data,
         "/mnt/log": drill.folder / "fast",
         "&& sync": "&& sync fast",
     }
     drill.run_from_runbook(
         "mv /var/lib/quorate/wal /mnt/log/quorate && sync",
-        places,
+        placeholders,
         link="disks.md#a-disk-for-the-log",
     )
     cluster.start_node(node, {"wal-dir": drill.folder / "fast"})

@@ -51,21 +51,20 @@ def a_firewall_closes_a_peer_port(drill: Drill) -> None:
 @scenario("QuorateMemberBehind")
 def a_member_no_longer_exists(drill: Drill) -> None:
     cluster = drill.create_cluster({"reap-after": 0}).start_all()
-    gone = cluster.add("n4")
-    cluster.start_node(gone)
-    cluster.wait_for(gone)
-    gone.process.kill()
+    dead_node = cluster.add("n4")
+    cluster.start_node(dead_node)
+    cluster.wait_for(dead_node)
+    dead_node.process.kill()
     drill.wait(
         "the leader finds a member unhealthy",
         lambda: cluster.leader().metric("quorate_autopilot_healthy") == 0,
     )
 
-    shown = drill.wait_for_output(
+    autopilot_table = drill.wait_for_output(
         "quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable"
     )
-    drill.run_from_runbook(
-        "quorate member remove ID", {"ID": re.findall(r"\| (\w+) .*unreachable", shown)[0]}
-    )
+    unreachable_id = re.findall(r"\| (\w+) .*unreachable", autopilot_table)[0]
+    drill.run_from_runbook("quorate member remove ID", {"ID": unreachable_id})
     drill.wait_until_healthy()
 
 
@@ -76,23 +75,32 @@ def a_link_loses_packets(drill: Drill) -> None:
     cluster.own_flags[node] = {"leader-priority": 0}
     cluster.start_all()
     drill.wait("another member leads", lambda: cluster.leader() is not node)
-    to_id = node.member_id()
+    receiver_id = node.member_id()
 
-    # On both links, or else the leader would hand over to the member with the healthy one.
+    # Both links to the node lose packets. Otherwise leadership would move to the member whose link
+    # to it is healthy.
     for source in cluster.nodes[:2]:
         cluster.impair(source, node, BurstLoss())
-    failures = "etcd_network_peer_sent_failures_total"
+    send_failures_metric = "etcd_network_peer_sent_failures_total"
     drill.wait(
         "heartbeats fail",
-        lambda: any(sender.metric(failures, f'To="{to_id}"') >= 2 for sender in cluster.nodes[:2]),
+        lambda: any(
+            sender.metric(send_failures_metric, f'To="{receiver_id}"') >= 2
+            for sender in cluster.nodes[:2]
+        ),
     )
 
-    drill.wait_for_output("quorate member list", pattern=f"{to_id} .* {node.name} ")
+    drill.wait_for_output("quorate member list", pattern=f"{receiver_id} .* {node.name} ")
     # The leader's wrapper is a command prefix that runs the ping in its network namespace, which
     # stands for its machine.
-    ping = {"ping": " ".join([*cluster.wrappers[cluster.leader()], "ping"]), "HOST": node.host}
+    ping_placeholders = {
+        "ping": " ".join([*cluster.wrappers[cluster.leader()], "ping"]),
+        "HOST": node.host,
+    }
     drill.wait_for_output(
-        "ping -c 25 -i 0.2 HOST", placeholders=ping, pattern=r" [1-9][\d.]*% packet loss"
+        "ping -c 25 -i 0.2 HOST",
+        placeholders=ping_placeholders,
+        pattern=r" [1-9][\d.]*% packet loss",
     )
     drill.run_from_runbook("quorate status")
 
@@ -108,14 +116,14 @@ def a_link_loses_packets(drill: Drill) -> None:
 @scenario("QuorateLeaderChanges", needs_root=True)
 def leaders_lose_their_link_or_pause(drill: Drill) -> None:
     cluster = drill.create_cluster(has_network=True).start_all()
-    first = cluster.leader()
-    cluster.cut_links(first, cluster.followers()[0])
-    drill.wait_for_log(first.process, "transferring leadership, because")
+    first_leader = cluster.leader()
+    cluster.cut_links(first_leader, cluster.followers()[0])
+    drill.wait_for_log(first_leader.process, "transferring leadership, because")
     cluster.repair()
     cluster.wait_until_ready()
 
     # The alert fires above four changes of the leader.
-    while first.metric("etcd_server_leader_changes_seen_total") <= 4:
+    while first_leader.metric("etcd_server_leader_changes_seen_total") <= 4:
         _pause_leader(drill, cluster)
 
     drill.wait_for_output("quorate status", "UP")

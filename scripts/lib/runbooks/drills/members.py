@@ -1,6 +1,6 @@
-"""Members that are down, or differ.
+"""Members that are down, or whose settings differ.
 
-Starting and stopping a process stands for systemctl and kubectl.
+The tests start and stop processes directly, where an operator would use systemctl or kubectl.
 
 `@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
 the operator, and checks that the runbook contains the commands and messages that the test uses.
@@ -11,7 +11,7 @@ import signal
 from ..catalog import scenario
 from ..drill import Drill
 
-REMOVE_N3 = (
+REMOVE_N3_COMMAND = (
     'quorate member remove "$(quorate member list -w simple '
     """| awk -F', ' '$3 == "n3" {print $1}')\""""
 )
@@ -56,6 +56,7 @@ def a_machine_is_lost(drill: Drill) -> None:
     )
 
     drill.wait_for_status_problem("member-down", lost)
+    # The row of n3 must show it as unreachable, with an action in the last column, NEXT.
     drill.wait_for_output(
         "quorate cluster autopilot",
         "unreachable",
@@ -63,10 +64,10 @@ def a_machine_is_lost(drill: Drill) -> None:
         pattern=r"n3 .*unreachable.*\| \w[^|]*\|\n",
     )
 
-    new = cluster.add("n4")
-    cluster.start_node(new)
-    cluster.wait_for(new)
-    drill.run_from_runbook(REMOVE_N3, link="members.md#replacing-a-dead-machine")
+    replacement = cluster.add("n4")
+    cluster.start_node(replacement)
+    cluster.wait_for(replacement)
+    drill.run_from_runbook(REMOVE_N3_COMMAND, link="members.md#replacing-a-dead-machine")
     drill.wait_until_healthy()
 
 
@@ -89,13 +90,13 @@ def autopilot_has_removed_it(drill: Drill) -> None:
     cluster.start_node(spare)
     cluster.wait_for(spare)
     node = next(node for node in cluster.followers() if node is not spare)
-    former = node.member_id()
+    removed_id = node.member_id()
 
     node.process.kill()
 
     def is_removed() -> bool:
         members = drill.try_shell(drill.runbook.require_command("quorate member list"))
-        return members.code == 0 and former not in members.stdout
+        return members.code == 0 and removed_id not in members.stdout
 
     drill.wait("autopilot has removed it", is_removed)
     drill.check(cluster.start_and_wait_for_exit(node) == 1, "a removed member must exit with 1")
@@ -121,6 +122,7 @@ def a_disk_fails(drill: Drill) -> None:
         "the node has exited",
         lambda: cluster.nodes[0].put("key").is_ok and node.process.has_exited(),
     )
+    # The node must also fail at each restart.
     codes = [
         node.process.exit_code,
         cluster.start_and_wait_for_exit(node),
@@ -140,21 +142,23 @@ def a_disk_fails(drill: Drill) -> None:
 @scenario("QuorateFinding")
 def one_member_has_another_flag(drill: Drill) -> None:
     cluster = drill.create_cluster()
-    divergent = cluster.nodes[2]
-    cluster.own_flags[divergent] = {"max-txn-ops": 256}
+    misconfigured = cluster.nodes[2]
+    cluster.own_flags[misconfigured] = {"max-txn-ops": 256}
     cluster.start_all()
     drill.wait(
         "the metric has the finding",
-        lambda: divergent.metric("quorate_findings", 'code="settings-differ"') > 0,
+        lambda: misconfigured.metric("quorate_findings", 'code="settings-differ"') > 0,
     )
 
     drill.wait_for_status_problem("settings-differ")
     drill.wait_for_output(
-        "quorate status", "--max-txn-ops", pattern=f"256.*{divergent.name}|{divergent.name}.*256"
+        "quorate status",
+        "--max-txn-ops",
+        pattern=f"256.*{misconfigured.name}|{misconfigured.name}.*256",
     )
     drill.run_from_runbook("quorate status --report FILE", {"FILE": drill.folder / "report.json"})
     drill.check((drill.folder / "report.json").exists(), "there is no report")
 
-    del cluster.own_flags[divergent]
-    cluster.restart(divergent)
+    del cluster.own_flags[misconfigured]
+    cluster.restart(misconfigured)
     drill.wait_until_healthy()

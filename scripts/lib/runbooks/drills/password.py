@@ -1,4 +1,4 @@
-"""Nobody can log in as root any more.
+"""The root password has been forgotten.
 
 `@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
 the operator, and checks that the runbook contains the commands and messages that the test uses.
@@ -15,27 +15,31 @@ from ..catalog import scenario
 from ..cluster import DrillCluster
 from ..drill import Drill
 
-HEADING = "A forgotten root password"
-RESCUE = "/etc/quorate/rescue"
-AS_ROOT = (
-    f"--cacert {RESCUE}/client-ca.pem --cert {RESCUE}/user-root.pem --key "
-    f"{RESCUE}/user-root-key.pem"
+RUNBOOK_HEADING = "A forgotten root password"
+RESCUE_CERTS_DIR = "/etc/quorate/rescue"
+ROOT_CERT_FLAGS = (
+    f"--cacert {RESCUE_CERTS_DIR}/client-ca.pem --cert {RESCUE_CERTS_DIR}/user-root.pem --key "
+    f"{RESCUE_CERTS_DIR}/user-root-key.pem"
 )
-PASSWD = f"quorate user passwd root --endpoints https://127.0.0.1:2379 {AS_ROOT}"
-# A person would type the password at the prompt.
-NO_TERMINAL: dict[str, object] = {"passwd root": "passwd root --interactive=false"}
+SET_PASSWORD_COMMAND = (
+    f"quorate user passwd root --endpoints https://127.0.0.1:2379 {ROOT_CERT_FLAGS}"
+)
+# An operator would type the password at the prompt, but the tests pass it on standard input.
+NON_INTERACTIVE_PLACEHOLDERS: dict[str, object] = {"passwd root": "passwd root --interactive=false"}
 NEW_PASSWORD = "remembered"
 
 
 @contextmanager
 def _without_etcdctl_variables(drill: Drill) -> Iterator[None]:
-    usual = drill.env
-    drill.env = {name: value for name, value in usual.items() if not name.startswith("ETCDCTL_")}
+    original_env = drill.env
+    drill.env = {
+        name: value for name, value in original_env.items() if not name.startswith("ETCDCTL_")
+    }
     yield
-    drill.env = usual
+    drill.env = original_env
 
 
-def _lock_out(drill: Drill, cluster: DrillCluster) -> None:
+def _start_with_forgotten_password(drill: Drill, cluster: DrillCluster) -> None:
     """Starts the cluster, and enables authentication with the password that is then forgotten."""
     cluster.start_all()
     drill.run_shell(
@@ -64,7 +68,7 @@ def _check_recovered(drill: Drill) -> None:
 
 
 def _create_cluster_with_tls(drill: Drill) -> DrillCluster:
-    """Members and clients need certificates, and the operator has only an application's at hand."""
+    """Creates a cluster that requires certificates. Commands use that of the user `shop`."""
     certs = drill.folder / "certs"
     drill.run_shell(f"quorate certs certs --host {HOST} --user shop")
     flags: Flags = {
@@ -91,13 +95,13 @@ def _create_cluster_with_tls(drill: Drill) -> DrillCluster:
     return cluster
 
 
-def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
-    """The runbook's settings, as flags."""
+def _temporary_ca_flags(drill: Drill, node: Node, port: int) -> Flags:
+    """Converts the QUORATE_* variables in the runbook into flags, with local paths and ports."""
     flags: Flags = {}
     for line in drill.runbook.code_block_lines("ini"):
         name, _, value = line.partition("=")
         value = (
-            value.replace(RESCUE, str(drill.folder / "rescue"))
+            value.replace(RESCUE_CERTS_DIR, str(drill.folder / "rescue"))
             .replace(":2379", f":{port}")
             .replace("FORMER_URL", node.client_url)
         )
@@ -105,64 +109,67 @@ def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
     return flags
 
 
-def _rescue(drill: Drill, cluster: DrillCluster) -> None:
+def _reset_password_with_temporary_ca(drill: Drill, cluster: DrillCluster) -> None:
     """Sets a new password through one member that temporarily trusts a new CA."""
     node, port = cluster.nodes[0], drill.processes.reserve_port()
-    local_paths: dict[str, object] = {RESCUE: drill.folder / "rescue"}
-    drill.run_from_runbook(f"quorate certs {RESCUE} --host 127.0.0.1", local_paths)
-    drill.skip_command(f"chown -R quorate {RESCUE}", "the node runs as the same user")
+    local_paths: dict[str, object] = {RESCUE_CERTS_DIR: drill.folder / "rescue"}
+    drill.run_from_runbook(f"quorate certs {RESCUE_CERTS_DIR} --host 127.0.0.1", local_paths)
+    drill.skip_command(f"chown -R quorate {RESCUE_CERTS_DIR}", "the node runs as the same user")
     drill.skip_command("systemctl restart quorate-node", "the process is restarted")
-    cluster.restart(node, _rescue_flags(drill, node, port))
+    cluster.restart(node, _temporary_ca_flags(drill, node, port))
 
     # The member must not serve clients on its usual port meanwhile.
     listeners = set(
         re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.run_shell("ss -Hltnp"))
     )
     drill.check(
-        listeners == {f"{HOST}:{own}" for own in (port, node.peer_port, node.probe_port)},
+        listeners
+        == {f"{HOST}:{open_port}" for open_port in (port, node.peer_port, node.probe_port)},
         f"the member listens on {listeners}",
     )
 
     with _without_etcdctl_variables(drill):
-        stranger = drill.try_shell(
+        without_certificate = drill.try_shell(
             f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem"
         )
-        drill.check(stranger.code != 0, "a client without a certificate is served")
+        drill.check(without_certificate.code != 0, "a client without a certificate is served")
         drill.run_from_runbook(
-            PASSWD, local_paths | {":2379": f":{port}"} | NO_TERMINAL, stdin=f"{NEW_PASSWORD}\n"
+            SET_PASSWORD_COMMAND,
+            local_paths | {":2379": f":{port}"} | NON_INTERACTIVE_PLACEHOLDERS,
+            stdin=f"{NEW_PASSWORD}\n",
         )
 
     cluster.restart(node)
-    drill.run_from_runbook(f"rm -r {RESCUE}", local_paths)
+    drill.run_from_runbook(f"rm -r {RESCUE_CERTS_DIR}", local_paths)
     _check_recovered(drill)
 
 
-@scenario(HEADING, "ss")
+@scenario(RUNBOOK_HEADING, "ss")
 def without_tls(drill: Drill) -> None:
     cluster = drill.create_cluster()
-    _lock_out(drill, cluster)
-    _rescue(drill, cluster)
+    _start_with_forgotten_password(drill, cluster)
+    _reset_password_with_temporary_ca(drill, cluster)
 
 
-@scenario(HEADING, "ss")
+@scenario(RUNBOOK_HEADING, "ss")
 def with_tls_and_without_the_key_of_the_ca(drill: Drill) -> None:
     cluster = _create_cluster_with_tls(drill)
     for name in ["client-ca-key.pem", "user-root-key.pem"]:
         (drill.folder / "certs" / name).unlink()
-    _lock_out(drill, cluster)
-    _rescue(drill, cluster)
+    _start_with_forgotten_password(drill, cluster)
+    _reset_password_with_temporary_ca(drill, cluster)
 
 
-@scenario(HEADING)
+@scenario(RUNBOOK_HEADING)
 def with_the_certificate_of_root(drill: Drill) -> None:
     cluster = _create_cluster_with_tls(drill)
-    _lock_out(drill, cluster)
-    as_root = AS_ROOT.replace(RESCUE, "certs")
-    command = f"quorate user passwd root --endpoints https://NODE:2379 {as_root}"
+    _start_with_forgotten_password(drill, cluster)
+    root_cert_flags = ROOT_CERT_FLAGS.replace(RESCUE_CERTS_DIR, "certs")
+    command = f"quorate user passwd root --endpoints https://NODE:2379 {root_cert_flags}"
     with _without_etcdctl_variables(drill):
         drill.run_from_runbook(
             command,
-            {"https://NODE:2379": cluster.nodes[0].client_url} | NO_TERMINAL,
+            {"https://NODE:2379": cluster.nodes[0].client_url} | NON_INTERACTIVE_PLACEHOLDERS,
             stdin=f"{NEW_PASSWORD}\n",
         )
     _check_recovered(drill)

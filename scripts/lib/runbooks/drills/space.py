@@ -17,10 +17,10 @@ QUOTA_BYTES = 10 * MEGABYTE
 # The size of `store.reserve`, the file in which a node sets disk space aside. Step 4 of the runbook
 # tells the operator to free this much.
 RESERVE_BYTES = 64 << 20
-SAVE = "quorate snapshot save /elsewhere/backup.db"
+SAVE_BACKUP_COMMAND = "quorate snapshot save /elsewhere/backup.db"
 
 
-def compact(drill: Drill) -> None:
+def compact_to_current_revision(drill: Drill) -> None:
     drill.run_from_runbook(
         (
             'quorate compact --physical "$(quorate get any --prefix --count-only -w json | '
@@ -48,10 +48,9 @@ def nobody_compacts(drill: Drill) -> None:
         pattern=r'"count":1\b',
     )
 
-    compact(drill)
-    cluster.flags[
-        drill.runbook.require_mention("--auto-compaction-retention").removeprefix("--")
-    ] = "1h"
+    compact_to_current_revision(drill)
+    retention_flag = drill.runbook.require_mention("--auto-compaction-retention")
+    cluster.flags[retention_flag.removeprefix("--")] = "1h"
     for node in cluster.nodes:
         cluster.restart(node)
     drill.wait_until_healthy()
@@ -87,12 +86,12 @@ def the_quota_is_used_up(drill: Drill) -> None:
     drill.wait_for_status_problem("quota-full")
 
     drill.run_from_runbook("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
-    compact(drill)
+    compact_to_current_revision(drill)
     drill.wait_until_healthy()
 
 
-def _start_filled_node(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
-    # Alone, because the leader of a larger cluster may hand over.
+def _start_node_with_data(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
+    # The cluster has one member, because a leader with a full disk may transfer its leadership.
     cluster = drill.create_cluster(size=1)
     node = cluster.nodes[0]
     disk = cluster.give_disk(node)
@@ -113,7 +112,8 @@ def _check_full_disk_is_reported(drill: Drill, node: Node) -> None:
         in drill.try_shell("quorate put key value").text,
         "the error is another one",
     )
-    drill.wait_for_output("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
+    decimal_member_id = str(int(node.member_id(), 16))
+    drill.wait_for_output("quorate alarm list", "NOSPACE", pattern=decimal_member_id)
     drill.wait_for_status_problem("disk-full", node)
     drill.wait_for_output("df -h DIR", placeholders={"DIR": node.data}, pattern=r" (9\d|100)% ")
 
@@ -121,14 +121,14 @@ def _check_full_disk_is_reported(drill: Drill, node: Node) -> None:
 @scenario("QuorateOutOfSpace", "jq", needs_root=True)
 def the_disk_of_the_leader_is_full(drill: Drill) -> None:
     # Deleting this much data frees more than the 192 MiB at which the alarm ends.
-    node, disk = _start_filled_node(drill, 220)
+    node, disk = _start_node_with_data(drill, megabytes=220)
     # Leaves only the blocks that ext4 keeps for root.
     disk.fill_as_user()
     _check_full_disk_is_reported(drill, node)
 
-    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder})
+    drill.run_from_runbook(SAVE_BACKUP_COMMAND, {"/elsewhere": drill.folder})
     drill.run_from_runbook("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
-    compact(drill)
+    compact_to_current_revision(drill)
     drill.run_from_runbook("quorate defrag --cluster")
 
     drill.wait("writes resume", lambda: node.put("key").is_ok)
@@ -139,13 +139,13 @@ def the_disk_of_the_leader_is_full(drill: Drill) -> None:
 
 @scenario("QuorateOutOfSpace", needs_root=True)
 def root_has_filled_the_disk_and_the_reserve_does_not_help(drill: Drill) -> None:
-    node, disk = _start_filled_node(drill, 1)
+    node, disk = _start_node_with_data(drill, megabytes=1)
     disk.fill()
     _check_full_disk_is_reported(drill, node)
 
-    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder}, code=1)
+    drill.run_from_runbook(SAVE_BACKUP_COMMAND, {"/elsewhere": drill.folder}, code=1)
     drill.check(disk.available_bytes < RESERVE_BYTES, "step 4 does not apply")
     disk.free_until(RESERVE_BYTES)
-    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder})
+    drill.run_from_runbook(SAVE_BACKUP_COMMAND, {"/elsewhere": drill.folder})
     disk.free()
     drill.wait_until_healthy(voters=1)
