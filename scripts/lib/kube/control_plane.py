@@ -18,11 +18,12 @@ COMPACTION_INTERVAL = "90s"
 AUTOSCALER_INTERVAL = "1s"
 # Longer than any run, because there is no kubelet to confirm that a Kubernetes node is ready.
 NODE_MONITOR_GRACE_PERIOD = "24h"
+POLL_SECONDS = 0.5
 
 
 class ControlPlane:
     def __init__(self, kubeadm: Kubeadm, processes: Processes) -> None:
-        # The user in admin.conf has no rights before a later phase of kubeadm.
+        # The user in admin.conf gets its permissions in a phase of kubeadm that is not run here.
         self.kubeconfig = kubeadm.folder / "super-admin.conf"
         self._kubeadm = kubeadm
         self._processes = processes
@@ -37,15 +38,15 @@ class ControlPlane:
         return Client(self._kubeadm.api_port, self._tls, timeout_seconds)
 
     def start(self, store_urls: list[str], api_flags: dict[str, object] | None = None) -> None:
-        store = {
+        store_flags = {
             "etcd-servers": ",".join(store_urls),
             "etcd-compaction-interval": COMPACTION_INTERVAL,
         }
-        self._start("kube-apiserver", {"bind-address": HOST, **store, **(api_flags or {})})
+        self._start("kube-apiserver", {"bind-address": HOST, **store_flags, **(api_flags or {})})
         self.wait_until_ready()
 
-        # `is_supervised` restarts a program when it exits.
-        # These two exit when they cannot renew their leases for 10 s.
+        # The controller manager and the scheduler exit when they cannot renew their leases for
+        # 10 s, so they are supervised: restarted after each exit.
         plugins = self._kubeadm.folder / "volume-plugins"
         flags = {
             "secure-port": 0,
@@ -58,7 +59,9 @@ class ControlPlane:
 
     def wait_until_ready(self) -> None:
         self._processes.wait_until(
-            "the API server is ready", lambda: self.client().call_once("GET", "/readyz").is_ok, 0.5
+            "the API server is ready",
+            lambda: self.client().call_once("GET", "/readyz").is_ok,
+            POLL_SECONDS,
         )
 
     def create(self, path: str, body: dict[str, Any]) -> Any:
@@ -67,11 +70,11 @@ class ControlPlane:
         The request is retried, because a busy machine may cause an election even before the first
         fault. A conflict (409) is accepted, because an earlier attempt may have created the object.
         """
-        self._call_with_retries("POST", path, body, accepted=409)
+        self._call_with_retries("POST", path, body, accepted_status=409)
         return self.get(f"{path}/{body['metadata']['name']}")
 
     def create_namespace(self, name: str) -> None:
-        """Its pods must pass the strictest security standard."""
+        """Creates a namespace whose pods must meet the restricted Pod Security Standard."""
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.create("/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
 
@@ -85,7 +88,7 @@ class ControlPlane:
     def watch_cache_initializations(self) -> int:
         """How often the API server has listed a whole resource to fill its cache.
 
-        It does when its watch fails.
+        The API server refills a cache whenever the watch that feeds it fails.
         """
         metrics = self._call_with_retries("GET", "/metrics").text
         counts = re.findall(
@@ -98,22 +101,25 @@ class ControlPlane:
         return sum(map(int, counts))
 
     def _call_with_retries(
-        self, method: str, path: str, body: object = None, accepted: int = 200
+        self, method: str, path: str, body: object = None, accepted_status: int = 200
     ) -> Response:
         call = partial(self.client().call_once, method, path, body)
         response = self._processes.poll(
-            f"{method} {path} is answered", call, lambda response: not response.is_outage, 0.5
+            f"{method} {path} is answered",
+            call,
+            lambda response: not response.is_outage,
+            POLL_SECONDS,
         )
-        if not response.is_ok and response.status != accepted:
+        if not response.is_ok and response.status != accepted_status:
             raise Failure(f"{method} {path}: {response}")
         return response
 
     def _start(
-        self, component: str, changes: dict[str, object], is_supervised: bool = False
+        self, component: str, flag_overrides: dict[str, object], is_supervised: bool = False
     ) -> None:
         process = self._processes.add(component, is_supervised)
         process.command = [
             str(self._kubeadm.programs / component),
-            *self._kubeadm.flags(component, changes),
+            *self._kubeadm.flags(component, flag_overrides),
         ]
         process.start()

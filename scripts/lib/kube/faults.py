@@ -1,4 +1,4 @@
-"""What is done to the nodes. After each fault, all of them run again.
+"""The faults that are injected into the store's nodes. Each ends with all nodes running.
 
 The store is the cluster of etcd or Quorate below Kubernetes. Two clients of the API server run
 during the faults: `Counter` increments and watches one object, and `Churn` keeps replacing the pods
@@ -17,7 +17,7 @@ from .control_plane import ControlPlane
 from .load import Churn, Counter
 from .store import Store
 
-QUIET_SECONDS = 3
+NO_FAULT_SECONDS = 3
 PAUSE_SECONDS = 5
 # Longer than the 40 s after which the API server gives up a silent connection.
 LONG_PAUSE_SECONDS = 60
@@ -42,7 +42,7 @@ class Fault:
 
     name: str
     title: str
-    # Runs only once, and not in the short form.
+    # A long fault runs once regardless of --rounds, and --short skips it.
     is_long: bool = False
     # Skipped for etcd, which has no archive and no standby, and for Quorate behind its balancer,
     # which refuses to switch to another cluster.
@@ -56,7 +56,7 @@ class Fault:
 
 @Fault("none", "no fault")
 def _wait_without_fault(target: FaultTarget) -> None:
-    target.processes.sleep(QUIET_SECONDS)
+    target.processes.sleep(NO_FAULT_SECONDS)
 
 
 @Fault("kill", "leader killed")
@@ -100,17 +100,19 @@ def _replace_leader(target: FaultTarget) -> None:
 @Fault("restore", "all nodes destroyed, and restored from the archive", is_only_for_quorate=True)
 def _restore(target: FaultTarget) -> None:
     store, processes = target.store, target.processes
-    # Each round begins an archive of its own, so the leader reports nothing of an earlier one.
+    # The number of writes makes the URL unique, so that each round starts with an empty archive.
     url = (processes.folder / f"archive-{len(target.counter.history.writes)}").as_uri()
     for node in store.nodes:
         store.stop(node)
-        kept = [word for word in node.process.command if not word.startswith("--archive=")]
-        node.process.command = [*kept, f"--archive={url}"]
+        other_arguments = [
+            word for word in node.process.command if not word.startswith("--archive=")
+        ]
+        node.process.command = [*other_arguments, f"--archive={url}"]
         node.process.start()
         store.wait_until_ready()
 
-    # Stops the counter's writes, so that the archive can have all of them before the restore.
-    revision = target.counter.pause()
+    # The archive must have all of the counter's writes before the nodes are destroyed.
+    revision = target.counter.pause_for_restore()
 
     def is_archived() -> bool:
         archive = store.cluster_status(store.nodes[0]).get("archive", {})
@@ -128,7 +130,7 @@ def _restore(target: FaultTarget) -> None:
     log_progress("  all nodes are destroyed")
 
     store.restore(url)
-    target.counter.resume(target.plane)
+    target.counter.resume_after_restore(target.plane)
     # The restore may have lost the update of the deployment that began the current rollout.
     target.churn.resend_rollout_request()
 
@@ -137,15 +139,15 @@ def _restore(target: FaultTarget) -> None:
 def _promote(target: FaultTarget) -> None:
     standby = target.store.start_standby()
 
-    def follows() -> bool:
+    def has_caught_up() -> bool:
         report = standby.cluster_status(standby.nodes[0]).get("standby", {})
         return bool(report.get("state") == "following" and report["complete_unix_ms"])
 
-    target.processes.wait_until("the standby has caught up", follows)
-    standby.quorate("standby", "promote")
+    target.processes.wait_until("the standby has caught up", has_caught_up)
+    standby.run_quorate_command("standby", "promote")
     log_progress("  the standby is promoted")
     # The standby's nodes take over the client URLs, so the API server needs no change.
-    target.store.move_to(standby)
+    target.store.replace_nodes_with(standby)
 
 
 @Fault("long-pause", f"follower paused for {LONG_PAUSE_SECONDS} s", is_long=True)

@@ -27,11 +27,11 @@ class Outcome(Enum):
 
 @dataclass(frozen=True)
 class Write:
-    """Its index in the history is the number of its attempt."""
+    """One attempt to increment the counter. `State.attempt` is its index in `History.writes`."""
 
     outcome: Outcome
-    ended: float
-    # Only if it was acknowledged.
+    ended_at: float
+    # The state that the write stored, or None if it was not acknowledged.
     result: State | None = None
 
 
@@ -39,13 +39,13 @@ class Write:
 class Read:
     state: State
     # The last state that the writer had read or written before this read.
-    known: State
+    previous_state: State
 
 
 @dataclass(frozen=True)
 class Event:
     state: State
-    arrived: float
+    arrived_at: float
 
 
 @dataclass
@@ -58,8 +58,8 @@ class History:
     def violations(self) -> list[str]:
         """Call it after the last write, once the watch has reached the latest revision."""
         states = [self.initial, *(event.state for event in self.events)]
-        existed = set(states)
-        found = [
+        watched_states = set(states)
+        violations = [
             f"an event was missed, repeated or out of order: {after} follows {before}"
             for before, after in pairwise(states)
             if after.count != before.count + 1
@@ -69,37 +69,41 @@ class History:
 
         for state in states[1:]:
             if not 0 <= state.attempt < len(self.writes):
-                found.append(f"nobody wrote {state}")
+                violations.append(f"nobody wrote {state}")
             elif self.writes[state.attempt].outcome is Outcome.CONFLICT:
-                found.append(f"a write was rejected, but executed: {state}")
+                violations.append(f"a write was rejected, but executed: {state}")
 
         for write in self.writes:
-            if write.result and write.result not in existed:
-                found.append(f"an acknowledged write has no event: {write.result}")
+            if write.result and write.result not in watched_states:
+                violations.append(f"an acknowledged write has no event: {write.result}")
 
         for read in self.reads:
-            if read.state.revision < read.known.revision:
-                found.append(f"the counter went back: {read.state} was read after {read.known}")
-            elif read.state not in existed:
-                found.append(f"a state that was read has no event: {read.state}")
-        return found
+            if read.state.revision < read.previous_state.revision:
+                violations.append(
+                    f"the counter went back: {read.state} was read after {read.previous_state}"
+                )
+            elif read.state not in watched_states:
+                violations.append(f"a state that was read has no event: {read.state}")
+        return violations
 
-    def count(self, outcome: Outcome, since: float = 0) -> int:
-        return sum(write.outcome is outcome and write.ended > since for write in self.writes)
+    def count_writes(self, outcome: Outcome, since: float = 0) -> int:
+        return sum(write.outcome is outcome and write.ended_at > since for write in self.writes)
 
-    def longest_pause(self, since: float) -> float:
+    def longest_write_pause(self, since: float) -> float:
         """The longest time between two acknowledgements, of which the second came after `since`."""
-        times = [write.ended for write in self.writes if write.result]
+        times = [write.ended_at for write in self.writes if write.result]
         return max(
             (after - before for before, after in pairwise(times) if after > since), default=0
         )
 
-    def longest_delay(self, since: float) -> float:
+    def longest_event_delay(self, since: float) -> float:
         """The longest time from an acknowledgement to its event, among the events that came after
         `since`.
         """
-        acknowledged = {write.result: write.ended for write in self.writes if write.result}
+        acknowledged_at = {write.result: write.ended_at for write in self.writes if write.result}
         events = [
-            event for event in self.events if event.arrived > since and event.state in acknowledged
+            event
+            for event in self.events
+            if event.arrived_at > since and event.state in acknowledged_at
         ]
-        return max([0, *(event.arrived - acknowledged[event.state] for event in events)])
+        return max([0, *(event.arrived_at - acknowledged_at[event.state] for event in events)])

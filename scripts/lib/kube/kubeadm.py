@@ -13,14 +13,16 @@ from .programs import KUBERNETES_VERSION
 # kubeadm and the API server refuse to advertise a loopback address. This one is reserved for
 # documentation. It remains in certificates and in the endpoints of the service `kubernetes`, where
 # only pods would use it.
-ADVERTISED = "192.0.2.1"
+ADVERTISED_ADDRESS = "192.0.2.1"
 
 
 class Kubeadm:
     def __init__(
-        self, programs: Path, folder: Path, api_port: int, etcd: dict[str, object]
+        self, programs: Path, folder: Path, api_port: int, etcd_config: dict[str, object]
     ) -> None:
-        """`etcd` is that section of kubeadm's configuration."""
+        """`programs` is the folder with the Kubernetes binaries, and `etcd_config` is the `etcd`
+        section of kubeadm's configuration.
+        """
         self.programs = programs
         self.folder = folder
         self.api_port = api_port
@@ -31,7 +33,7 @@ class Kubeadm:
         version = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
         node = {
             "kind": "InitConfiguration",
-            "localAPIEndpoint": {"advertiseAddress": ADVERTISED, "bindPort": api_port},
+            "localAPIEndpoint": {"advertiseAddress": ADVERTISED_ADDRESS, "bindPort": api_port},
             # Otherwise kubeadm looks for the machine's container runtime.
             "nodeRegistration": {"name": "localhost", "criSocket": f"unix://{folder}/no-runtime"},
         }
@@ -41,39 +43,41 @@ class Kubeadm:
             "kubernetesVersion": f"v{KUBERNETES_VERSION}",
             "certificatesDir": str(self.pki),
             "controlPlaneEndpoint": f"{HOST}:{api_port}",
-            "etcd": etcd,
+            "etcd": etcd_config,
         }
 
         self._config.write_text(
             f"{json.dumps(version | node)}\n---\n{json.dumps(version | cluster)}\n"
         )
 
-    def phase(self, *arguments: str) -> str:
+    def run_phase(self, *arguments: str) -> str:
         """Runs a phase of `kubeadm init`, and returns its output."""
-        # A dry run writes its manifests to that folder. With this PATH, kubeadm finds neither
-        # systemctl nor modprobe.
+        # A dry run writes its manifests to KUBEADM_INIT_DRYRUN_DIR. The restricted PATH keeps
+        # kubeadm from running the host's systemctl or modprobe.
         env = {"PATH": str(self.programs), "KUBEADM_INIT_DRYRUN_DIR": str(self._manifests)}
         return output_of(
             [self.programs / "kubeadm", "init", "phase", *arguments, "--config", self._config], env
         )
 
     def write_files(self) -> None:
-        self.phase("certs", "all")
-        self.phase("kubeconfig", "all", "--kubeconfig-dir", str(self.folder))
+        self.run_phase("certs", "all")
+        self.run_phase("kubeconfig", "all", "--kubeconfig-dir", str(self.folder))
         for kubeconfig in self.folder.glob("*.conf"):
-            kubeconfig.write_text(kubeconfig.read_text().replace(f"//{ADVERTISED}:", f"//{HOST}:"))
-        self.phase("control-plane", "all", "--dry-run")
-        self.phase("etcd", "local", "--dry-run")
+            kubeconfig.write_text(
+                kubeconfig.read_text().replace(f"//{ADVERTISED_ADDRESS}:", f"//{HOST}:")
+            )
+        self.run_phase("control-plane", "all", "--dry-run")
+        self.run_phase("etcd", "local", "--dry-run")
 
-    def flags(self, component: str, changes: dict[str, object]) -> list[str]:
+    def flags(self, component: str, overrides: dict[str, object]) -> list[str]:
         """The flags in the manifest of a component, with some replaced or added."""
         manifest = (self._manifests / f"{component}.yaml").read_text()
         flags = dict(re.findall(r"^ +- --([\w-]+)=(.*)$", manifest, re.MULTILINE))
         if not flags:
             raise Failure(f"found no flags in kubeadm's manifest of {component}:\n{manifest}")
 
-        moved = {
+        flags_with_local_paths = {
             name: value.replace("/etc/kubernetes/", f"{self.folder}/")
             for name, value in flags.items()
         }
-        return [f"--{name}={value}" for name, value in (moved | changes).items()]
+        return [f"--{name}={value}" for name, value in (flags_with_local_paths | overrides).items()]

@@ -14,17 +14,18 @@ from .history import Event, History, Outcome, Read, State, Write
 # The counter is an object of the kind Event, the only one that the API server does not cache. So
 # its reads and its watch reach the store, and its writes also use leases. The controllers depend on
 # the caches.
-EVENTS = "/api/v1/namespaces/default/events"
-COUNTER = f"{EVENTS}/counter"
-DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
-PODS = "/api/v1/namespaces/default/pods"
+EVENTS_PATH = "/api/v1/namespaces/default/events"
+COUNTER_PATH = f"{EVENTS_PATH}/counter"
+DEPLOYMENTS_PATH = "/apis/apps/v1/namespaces/default/deployments"
+PODS_PATH = "/api/v1/namespaces/default/pods"
 WRITE_INTERVAL_SECONDS = 0.05
 CHURN_INTERVAL_SECONDS = 0.5
-MACHINES = 3
+MACHINE_COUNT = 3
+WRITES_PER_READ = 5
 
 
 class Loop(Workers):
-    """Repeats a step on a thread. An exception ends the run at its next wait."""
+    """Repeats a step on a thread. An exception fails the main thread during its next wait."""
 
     def __init__(
         self, processes: Processes, step: Callable[[], None], interval_seconds: float
@@ -36,7 +37,7 @@ class Loop(Workers):
         processes.cleanups.append(self.stopping.set)
 
     def stop(self) -> None:
-        """Keeps supervising the other programs while it waits."""
+        """Stops the thread, and keeps supervising the other programs until it has ended."""
         self.stopping.set()
         self._processes.wait_until("a client has stopped", lambda: not self._thread.is_alive())
         self.check()
@@ -56,19 +57,20 @@ class Counter:
 
     def __init__(self, plane: ControlPlane, processes: Processes) -> None:
         subject = {"kind": "Namespace", "namespace": "default", "name": "default"}
-        self._object = plane.create(
-            EVENTS, {"metadata": {"name": "counter"}, "involvedObject": subject, "message": "-1"}
+        self._latest_object = plane.create(
+            EVENTS_PATH,
+            {"metadata": {"name": "counter"}, "involvedObject": subject, "message": "-1"},
         )
-        self.history = History(_state_of(self._object))
+        self.history = History(_state_of(self._latest_object))
         self._processes = processes
         self._must_read = False
         # The revision from which the watch continues after a restore, which compacts all earlier
         # ones. It is 0 before the first restore, and infinite while one is under way.
-        self._restored_at: float = 0
+        self._restored_revision: float = 0
 
         self._writer = plane.client()
         self._watcher = plane.client(timeout_seconds=None)
-        self._writing = Loop(processes, self._step, WRITE_INTERVAL_SECONDS)
+        self._write_loop = Loop(processes, self._step, WRITE_INTERVAL_SECONDS)
         Loop(processes, self._watch, WRITE_INTERVAL_SECONDS)
 
     def wait_for_write(self) -> None:
@@ -81,55 +83,57 @@ class Counter:
         )
 
     def wait_for_watch(self) -> None:
-        revision = _state_of(self._object).revision
+        revision = _state_of(self._latest_object).revision
         self._processes.wait_until(
             f"the watch has reached revision {revision}",
             lambda: self._watched_revision() >= revision,
         )
 
-    def pause(self) -> int:
+    def pause_for_restore(self) -> int:
         """Stops the writer before a restore, which may lose its last writes.
 
         Returns the revision of the last one.
         """
-        self._writing.stop()
-        self._processes.wait_until("the counter can be read", self._read)
+        self._write_loop.stop()
+        self._processes.wait_until("the counter can be read", self._try_read)
         self.wait_for_watch()
-        self._restored_at = math.inf
+        self._restored_revision = math.inf
         return self._watched_revision()
 
-    def resume(self, plane: ControlPlane) -> None:
-        """Lists again, as every watcher must after a restore."""
-        self._restored_at = int(plane.get(EVENTS)["metadata"]["resourceVersion"])
-        self._writing = Loop(self._processes, self._step, WRITE_INTERVAL_SECONDS)
+    def resume_after_restore(self, plane: ControlPlane) -> None:
+        """Restarts the writer, and takes the watch's start revision from a new list, as every
+        watcher must after a restore.
+        """
+        self._restored_revision = int(plane.get(EVENTS_PATH)["metadata"]["resourceVersion"])
+        self._write_loop = Loop(self._processes, self._step, WRITE_INTERVAL_SECONDS)
 
     def finish(self) -> None:
         """Stops the writer, and fails if the history is not allowed."""
-        self._writing.stop()
-        self._processes.wait_until("the counter can be read", self._read)
+        self._write_loop.stop()
+        self._processes.wait_until("the counter can be read", self._try_read)
         self.wait_for_watch()
         if violations := self.history.violations():
             raise Failure("\n".join([f"violations: {len(violations)}", *violations[:10]]))
 
     def _step(self) -> None:
-        # It also reads now and then without need, to notice a node that answers with old data.
-        if self._must_read or len(self.history.writes) % 5 == 0:
-            self._must_read = not self._read()
+        # A failed write requires a read. The periodic reads detect a node that serves stale data.
+        if self._must_read or len(self.history.writes) % WRITES_PER_READ == 0:
+            self._must_read = not self._try_read()
         if not self._must_read:
-            self._must_read = not self._increment()
+            self._must_read = not self._try_increment()
 
-    def _read(self) -> bool:
-        response = self._writer.call("GET", COUNTER)
+    def _try_read(self) -> bool:
+        response = self._writer.call("GET", COUNTER_PATH)
         if response.is_outage:
             return False
-        known, self._object = _state_of(self._object), response.json()
-        self.history.reads.append(Read(_state_of(self._object), known))
+        previous_state, self._latest_object = _state_of(self._latest_object), response.json()
+        self.history.reads.append(Read(_state_of(self._latest_object), previous_state))
         return True
 
-    def _increment(self) -> bool:
+    def _try_increment(self) -> bool:
         writes = self.history.writes
-        changes = {"count": _state_of(self._object).count + 1, "message": str(len(writes))}
-        response = self._writer.call("PUT", COUNTER, self._object | changes)
+        changes = {"count": _state_of(self._latest_object).count + 1, "message": str(len(writes))}
+        response = self._writer.call("PUT", COUNTER_PATH, self._latest_object | changes)
 
         if response.is_outage or response.status == 409:
             log_progress(f"  a write failed: {response}")
@@ -138,8 +142,8 @@ class Counter:
             )
             return False
 
-        self._object = response.json()
-        writes.append(Write(Outcome.ACKNOWLEDGED, time.monotonic(), _state_of(self._object)))
+        self._latest_object = response.json()
+        writes.append(Write(Outcome.ACKNOWLEDGED, time.monotonic(), _state_of(self._latest_object)))
         return True
 
     def _watched_revision(self) -> int:
@@ -152,28 +156,28 @@ class Counter:
         Server errors are expected during faults. A compacted revision (410) is allowed only if a
         restore has begun since the watch was opened.
         """
-        since = max(self._watched_revision(), self._restored_at)
-        if since == math.inf:
+        start_revision = max(self._watched_revision(), self._restored_revision)
+        if start_revision == math.inf:
             return
 
-        path = f"{EVENTS}?watch=true&fieldSelector=metadata.name%3Dcounter&resourceVersion={since}"
+        path = (
+            f"{EVENTS_PATH}?watch=true&fieldSelector=metadata.name%3Dcounter"
+            f"&resourceVersion={start_revision}"
+        )
         for change in self._watcher.stream(path):
+            error_code = change["object"]["code"] if change["type"] == "ERROR" else None
             if change["type"] == "MODIFIED":
                 self.history.events.append(Event(_state_of(change["object"]), time.monotonic()))
-            elif (
-                change["type"] == "ERROR"
-                and change["object"]["code"] == 410
-                and since < self._restored_at
-            ):
+            elif error_code == 410 and start_revision < self._restored_revision:
                 return
-            elif change["type"] != "ERROR" or change["object"]["code"] < 500:
+            elif error_code is None or error_code < 500:
                 raise Failure(f"the watch of the counter delivered {change}")
 
 
 def create_machines(plane: ControlPlane) -> None:
     """Registers Kubernetes nodes, here called machines, on which the scheduler can put pods."""
     resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
-    for number in range(MACHINES):
+    for number in range(MACHINE_COUNT):
         status = {"capacity": resources, "allocatable": resources}
         plane.create(
             "/api/v1/nodes", {"metadata": {"name": f"machine-{number + 1}"}, "status": status}
@@ -188,21 +192,21 @@ class Churn:
 
     def __init__(self, plane: ControlPlane, processes: Processes, pods: int) -> None:
         self.rollouts = 0
-        self._pods = pods
+        self._replicas = pods
         self._processes = processes
         self._client = plane.client()
         # Whether the API server has accepted the request for the current rollout.
-        self._is_requested = True
+        self._is_rollout_requested = True
         # For each pod of the last listing: its rollout, and whether it is scheduled.
-        self._seen: list[tuple[str, bool]] = []
+        self._listed_pods: list[tuple[str, bool]] = []
         # The pods that were marked for deletion in the last listing.
-        self._marked: set[str] = set()
+        self._terminating_pods: set[str] = set()
 
         pod = {
             "containers": [
                 {"name": "web", "image": "web", "resources": {"requests": {"cpu": "10m"}}}
             ],
-            # Without kubelets, no machine is ready, and nobody confirms that a pod has ended.
+            # Without kubelets, no machine is ready, and no pod is reported as terminated.
             "tolerations": [{"operator": "Exists"}],
             "terminationGracePeriodSeconds": 0,
         }
@@ -214,50 +218,51 @@ class Churn:
             "template": {"metadata": {"labels": self._labels()}, "spec": pod},
         }
 
-        plane.create(DEPLOYMENTS, {"metadata": {"name": "churn"}, "spec": spec})
+        plane.create(DEPLOYMENTS_PATH, {"metadata": {"name": "churn"}, "spec": spec})
         Loop(processes, self._step, CHURN_INTERVAL_SECONDS)
 
     def wait_for_rollout(self) -> None:
         """Waits until a rollout that begins after this call is complete."""
         # The rollout that is under way does not count.
-        wanted = self.rollouts + 2
+        target_rollouts = self.rollouts + 2
         try:
             self._processes.wait_until(
-                "all pods are replaced and scheduled", lambda: self.rollouts >= wanted
+                "all pods are replaced and scheduled", lambda: self.rollouts >= target_rollouts
             )
         except WaitTimeout as timeout:
             raise WaitTimeout(
                 f"{timeout}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): "
-                f"{self._seen}"
+                f"{self._listed_pods}"
             ) from None
 
     def resend_rollout_request(self) -> None:
         """Requests the current rollout again, because a restore may have lost that request."""
-        self._is_requested = False
+        self._is_rollout_requested = False
 
     def _labels(self) -> dict[str, str]:
         return {"app": "churn", "rollout": str(self.rollouts)}
 
     def _step(self) -> None:
-        if self._is_requested and self._is_complete():
+        if self._is_rollout_requested and self._is_rollout_complete():
             self.rollouts += 1
-            self._is_requested = False
-        if not self._is_requested:
+            self._is_rollout_requested = False
+        if not self._is_rollout_requested:
             patch = {"spec": {"template": {"metadata": {"labels": self._labels()}}}}
-            response = self._client.call("PATCH", f"{DEPLOYMENTS}/churn", patch)
-            self._is_requested = not response.is_outage and bool(response.json())
+            response = self._client.call("PATCH", f"{DEPLOYMENTS_PATH}/churn", patch)
+            # `json` raises if the API server has rejected the patch.
+            self._is_rollout_requested = not response.is_outage and bool(response.json())
 
-    def _is_complete(self) -> bool:
-        response = self._client.call("GET", f"{PODS}?labelSelector=app%3Dchurn")
+    def _is_rollout_complete(self) -> bool:
+        response = self._client.call("GET", f"{PODS_PATH}?labelSelector=app%3Dchurn")
         if response.is_outage:
             return False
 
         pods = response.json()["items"]
         self._finish_deletions(pods)
-        self._seen = [
+        self._listed_pods = [
             (pod["metadata"]["labels"]["rollout"], "nodeName" in pod["spec"]) for pod in pods
         ]
-        return self._seen == [(str(self.rollouts), True)] * self._pods
+        return self._listed_pods == [(str(self.rollouts), True)] * self._replicas
 
     def _finish_deletions(self, pods: list[Any]) -> None:
         """Deletes the pods that were already marked for deletion in the previous listing.
@@ -265,8 +270,10 @@ class Churn:
         The API server marks a pod before it deletes it, and an outage can come in between. Normally
         a kubelet would finish the deletion.
         """
-        marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
-        for name in marked & self._marked:
-            response = self._client.call("DELETE", f"{PODS}/{name}")
+        terminating = {
+            pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]
+        }
+        for name in terminating & self._terminating_pods:
+            response = self._client.call("DELETE", f"{PODS_PATH}/{name}")
             log_progress(f"  finishing the deletion of the pod {name}: {response.status}")
-        self._marked = marked
+        self._terminating_pods = terminating

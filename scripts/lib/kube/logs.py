@@ -15,16 +15,16 @@ def processes_with_kept_logs(name: str) -> Iterator[Processes]:
 
     Leaves nothing behind, except the logs, which replace those of the last run of this name.
     """
-    kept = KEPT_LOGS / name
+    log_folder = KEPT_LOGS / name
     with temporary_folder("kubernetes") as folder:
-        # Without the caller's variables, which may name proxies or set flags.
+        # The caller's environment is not inherited, because it may name proxies or set flags.
         processes = Processes(folder, {"TZ": "UTC"})
         try:
             yield processes
         except Exception:
-            log_progress(f"the logs are in {kept}")
+            log_progress(f"the logs are in {log_folder}")
             raise
         finally:
             processes.close()
-            shutil.rmtree(kept, ignore_errors=True)
-            processes.keep_logs(kept)
+            shutil.rmtree(log_folder, ignore_errors=True)
+            processes.keep_logs(log_folder)

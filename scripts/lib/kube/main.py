@@ -21,7 +21,7 @@ from .faults import FAULTS, Fault
 from .store import StoreKind
 
 STORES = ["quorate", "balancer", "etcd"]
-PAGE = "docs/how-to/namespace.md"
+NAMESPACE_RESTORE_PAGE = "docs/how-to/namespace.md"
 
 
 def main(description: str) -> int:
@@ -29,24 +29,25 @@ def main(description: str) -> int:
 
 
 def _run(args: argparse.Namespace) -> None:
-    kubernetes = programs.kubernetes()
+    kubernetes_dir = programs.kubernetes()
     if args.command == "install":
+        # Like `programs.kubernetes`, this installs the program if it is missing.
         programs.helm()
     elif args.command == "manifests":
-        with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
-            _check_manifests(cluster, kubernetes)
+        with trial.running_cluster(_store_kind("quorate"), kubernetes_dir) as cluster:
+            _check_manifests(cluster, kubernetes_dir)
     elif args.command == "page":
-        with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
-            _run_page(cluster, kubernetes)
+        with trial.running_cluster(_store_kind("quorate"), kubernetes_dir) as cluster:
+            _run_namespace_restore_page(cluster, kubernetes_dir)
     elif args.command == "preflight":
-        preflight.check(kubernetes)
+        preflight.check(kubernetes_dir)
     elif args.command == "up":
-        _keep_running(_kind(args.stores[0]), kubernetes)
+        _run_until_interrupted(_store_kind(args.stores[0]), kubernetes_dir)
     elif args.command == "run":
-        _compare(
-            [_kind(name) for name in args.stores],
-            kubernetes,
-            _plan(args.faults, args.rounds),
+        _compare_stores(
+            [_store_kind(name) for name in args.stores],
+            kubernetes_dir,
+            _fault_sequence(args.faults, args.rounds),
             args.pods,
         )
 
@@ -104,7 +105,7 @@ def _number_up_to(highest: int) -> Callable[[str], int]:
     return parse
 
 
-def _kind(name: str) -> StoreKind:
+def _store_kind(name: str) -> StoreKind:
     if name == "etcd":
         etcd = binaries.etcd()
         version = binaries.version_of_etcd(etcd)
@@ -114,37 +115,43 @@ def _kind(name: str) -> StoreKind:
     quorate = binaries.quorate()
     if name == "balancer":
         return StoreKind(
-            name, "Quorate with its balancer", [str(quorate), "node"], {}, balancer=quorate
+            name,
+            "Quorate with its balancer",
+            [str(quorate), "node"],
+            kubeadm_etcd={},
+            balancer=quorate,
         )
-    return StoreKind(name, "Quorate", [str(quorate), "node"], {})
+    return StoreKind(name, "Quorate", [str(quorate), "node"], kubeadm_etcd={})
 
 
-def _plan(names: list[str], rounds: int) -> list[Fault]:
+def _fault_sequence(names: list[str], rounds: int) -> list[Fault]:
     return [FAULTS[name] for name in names for _ in range(1 if FAULTS[name].is_long else rounds)]
 
 
-def _compare(kinds: list[StoreKind], kubernetes: Path, faults: list[Fault], pods: int) -> None:
+def _compare_stores(
+    kinds: list[StoreKind], kubernetes_dir: Path, faults: list[Fault], pods: int
+) -> None:
     columns = {}
     try:
         for kind in kinds:
-            with trial.cluster_on(kind, kubernetes) as cluster:
+            with trial.running_cluster(kind, kubernetes_dir) as cluster:
                 columns[kind.title] = trial.run(cluster, faults, pods)
                 if kind.name == "quorate":
-                    _run_page(cluster, kubernetes)
-                    _check_manifests(cluster, kubernetes)
+                    _run_namespace_restore_page(cluster, kubernetes_dir)
+                    _check_manifests(cluster, kubernetes_dir)
     finally:
-        # A failure of a later store does not cost the results of the earlier ones.
+        # Prints the results of the earlier stores even if a later one has failed.
         if columns:
-            print(f"\n{trial.table(columns)}", flush=True)
+            print(f"\n{trial.markdown_table(columns)}", flush=True)
 
 
-def _check_manifests(cluster: trial.Cluster, kubernetes: Path) -> None:
+def _check_manifests(cluster: trial.Cluster, kubernetes_dir: Path) -> None:
     # Applies the manifests of examples/shop, and then the Kustomize base and the Helm chart.
-    shop.check(cluster.plane, cluster.processes, kubernetes)
-    manifests.check(cluster.plane, cluster.processes, kubernetes)
+    shop.check(cluster.plane, cluster.processes, kubernetes_dir)
+    manifests.check(cluster.plane, cluster.processes, kubernetes_dir)
 
 
-def _variables(cluster: trial.Cluster) -> dict[str, str]:
+def _client_environment(cluster: trial.Cluster) -> dict[str, str]:
     """What kubectl and the command line need to reach the cluster."""
     pki = cluster.processes.folder / "pki/etcd"
     return {
@@ -156,25 +163,27 @@ def _variables(cluster: trial.Cluster) -> dict[str, str]:
     }
 
 
-def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
+def _run_namespace_restore_page(cluster: trial.Cluster, kubernetes_dir: Path) -> None:
     """Runs the commands of the manual's page on restoring a deleted namespace."""
-    log_progress(f"running {PAGE}")
+    log_progress(f"running {NAMESPACE_RESTORE_PAGE}")
     program_variables = {
-        "PATH": f"{kubernetes}:{os.environ['PATH']}",
+        "PATH": f"{kubernetes_dir}:{os.environ['PATH']}",
         "QUORATE_BINARY": cluster.store.kind.node_command[0],
     }
-    command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / PAGE)]
-    env = os.environ | _variables(cluster) | program_variables
+    command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / NAMESPACE_RESTORE_PAGE)]
+    env = os.environ | _client_environment(cluster) | program_variables
     if subprocess.run(command, env=env, check=False).returncode != 0:
-        raise Failure(f"the commands of {PAGE} have failed")
+        raise Failure(f"the commands of {NAMESPACE_RESTORE_PAGE} have failed")
 
 
-def _keep_running(kind: StoreKind, kubernetes: Path) -> None:
-    with trial.cluster_on(kind, kubernetes) as cluster:
+def _run_until_interrupted(kind: StoreKind, kubernetes_dir: Path) -> None:
+    with trial.running_cluster(kind, kubernetes_dir) as cluster:
         print(
-            "\n".join(f"export {name}={value}" for name, value in _variables(cluster).items()),
+            "\n".join(
+                f"export {name}={value}" for name, value in _client_environment(cluster).items()
+            ),
             flush=True,
         )
-        print(f'export PATH="{kubernetes}:$PATH"', flush=True)
+        print(f'export PATH="{kubernetes_dir}:$PATH"', flush=True)
         log_progress("running; Ctrl-C stops it, and deletes its data")
         cluster.processes.sleep(math.inf)

@@ -14,9 +14,9 @@ from . import programs
 from .control_plane import ControlPlane
 
 CHART = ROOT / "deploy/helm/quorate"
-WORKERS = ["worker-1", "worker-2", "worker-3"]
-# Enough for the base, the chart and the shop.
-VOLUMES = 20
+WORKER_MACHINES = ["worker-1", "worker-2", "worker-3"]
+# Enough persistent volumes for the Kustomize base, the Helm chart and examples/shop.
+VOLUME_COUNT = 20
 POLL_SECONDS = 0.5
 
 
@@ -25,7 +25,7 @@ class Namespace:
     name: str
     plane: ControlPlane
     processes: Processes
-    programs: Path
+    kubernetes_dir: Path
 
     def kubectl(self, *arguments: str | Path) -> str:
         flags = [
@@ -34,7 +34,9 @@ class Namespace:
             "--cache-dir",
             str(self.processes.folder / "kubectl"),
         ]
-        return output_of([self.programs / "kubectl", *flags, "--namespace", self.name, *arguments])
+        return output_of(
+            [self.kubernetes_dir / "kubectl", *flags, "--namespace", self.name, *arguments]
+        )
 
     def helm(self, *arguments: str | Path) -> str:
         env = {"HOME": str(self.processes.folder), "KUBECONFIG": str(self.plane.kubeconfig)}
@@ -43,7 +45,7 @@ class Namespace:
     def get(self, group: str, path: str) -> Any:
         return self.plane.get(f"{group}/namespaces/{self.name}/{path}")
 
-    def nodes(self) -> list[Any]:
+    def node_pods(self) -> list[Any]:
         """The pods of Quorate's nodes. Kubernetes' own nodes are called machines here."""
         return list(
             self.get("/api/v1", "pods?labelSelector=app.kubernetes.io/component=kv-node")["items"]
@@ -52,33 +54,34 @@ class Namespace:
     def expect_nodes(self, per_worker: list[int]) -> None:
         """Waits until all nodes are scheduled, and checks their sorted counts per worker."""
 
-        def placed() -> Counter[str]:
+        def nodes_per_machine() -> Counter[str]:
             return Counter(
-                pod["spec"]["nodeName"] for pod in self.nodes() if "nodeName" in pod["spec"]
+                pod["spec"]["nodeName"] for pod in self.node_pods() if "nodeName" in pod["spec"]
             )
 
         count = sum(per_worker)
         self.processes.wait_until(
             f"{count} nodes in {self.name} have a machine",
-            lambda: placed().total() == count,
+            lambda: nodes_per_machine().total() == count,
             POLL_SECONDS,
         )
-        if sorted(placed()[worker] for worker in WORKERS) != per_worker:
+        if sorted(nodes_per_machine()[worker] for worker in WORKER_MACHINES) != per_worker:
             raise Failure(
-                f"the nodes in {self.name} are not spread as {per_worker}: {dict(placed())}"
+                f"the nodes in {self.name} are not spread as {per_worker}: "
+                f"{dict(nodes_per_machine())}"
             )
 
-    def expect_waiting_after_drain(self) -> None:
+    def expect_pending_after_drain(self) -> None:
         """Drains a worker, and checks that its node stays pending until the worker is back.
 
         If the node moved to one of the other two workers, it would stay there, and that machine
         alone would hold the quorum.
         """
-        pod = self.nodes()[0]
+        pod = self.node_pods()[0]
         name, machine = pod["metadata"]["name"], pod["spec"]["nodeName"]
 
-        def is_refused() -> bool:
-            for node in self.nodes():
+        def is_blocked_by_topology_spread() -> bool:
+            for node in self.node_pods():
                 if node["metadata"]["name"] == name:
                     if "nodeName" in node["spec"]:
                         raise Failure(
@@ -91,10 +94,12 @@ class Namespace:
         self.kubectl("cordon", machine)
         self.kubectl("delete", "pod", name, "--force", "--grace-period=0", "--wait=false")
         self.processes.wait_until(
-            f"the scheduler finds no machine for {name}", is_refused, POLL_SECONDS
+            f"the scheduler finds no machine for {name}",
+            is_blocked_by_topology_spread,
+            POLL_SECONDS,
         )
         self.kubectl("uncordon", machine)
-        self.expect_nodes([1, 1, 1])
+        self.expect_nodes(per_worker=[1, 1, 1])
 
 
 def check(plane: ControlPlane, processes: Processes, kubernetes: Path) -> None:
@@ -114,10 +119,10 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
         "allocatable": resources,
         "conditions": [{"type": "Ready", "status": "True"}],
     }
-    for name in [*WORKERS, "control-plane"]:
+    for name in [*WORKER_MACHINES, "control-plane"]:
         taints = (
             []
-            if name in WORKERS
+            if name in WORKER_MACHINES
             else [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]
         )
         metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
@@ -125,7 +130,7 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
             "/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status}
         )
 
-    for number in range(VOLUMES):
+    for number in range(VOLUME_COUNT):
         plane.create_volume(f"volume-{number}", {"hostPath": {"path": "/never-mounted"}})
 
 
@@ -140,15 +145,15 @@ def _check_base(namespace: Namespace) -> None:
         ROOT / "deploy/kubernetes/base",
     )
 
-    namespace.expect_nodes([1, 1, 1])
-    namespace.expect_waiting_after_drain()
+    namespace.expect_nodes(per_worker=[1, 1, 1])
+    namespace.expect_pending_after_drain()
 
     namespace.kubectl("scale", "statefulset/kv-node", "--replicas=5")
-    namespace.expect_nodes([1, 2, 2])
+    namespace.expect_nodes(per_worker=[1, 2, 2])
 
 
 def _check_chart(namespace: Namespace) -> None:
-    def upgrade(nodes: int) -> None:
+    def upgrade(replicas: int) -> None:
         values = CHART.parent / "examples/production.yaml"
         namespace.helm(
             "upgrade",
@@ -157,27 +162,30 @@ def _check_chart(namespace: Namespace) -> None:
             CHART,
             "--values",
             values,
-            f"--set=replicaCount={nodes}",
+            f"--set=replicaCount={replicas}",
         )
 
     def template_and_passwords() -> tuple[Any, Any]:
         template = namespace.get("/apis/apps/v1", "statefulsets/quorate")["spec"]["template"]
         return template, namespace.get("/api/v1", "secrets/quorate")["data"]
 
-    def has_other_pods() -> bool:
-        parts = Counter(
+    def has_balancer_webapp_and_backup_pods() -> bool:
+        pods_per_component = Counter(
             pod["metadata"]["labels"]["app.kubernetes.io/component"]
             for pod in namespace.get("/api/v1", "pods")["items"]
         )
         # A deployment without `replicas` begins with one. Only the autoscaler makes it two.
-        return parts["balancer"] == parts["webapp"] == 2 and parts["backup"] > 0
+        return (
+            pods_per_component["balancer"] == pods_per_component["webapp"] == 2
+            and pods_per_component["backup"] > 0
+        )
 
     log_progress("installing the Helm chart")
     namespace.plane.create_namespace(namespace.name)
-    upgrade(3)
+    upgrade(replicas=3)
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
-    namespace.expect_nodes([1, 1, 1])
-    namespace.expect_waiting_after_drain()
+    namespace.expect_nodes(per_worker=[1, 1, 1])
+    namespace.expect_pending_after_drain()
 
     before = template_and_passwords()
     # The chart makes the secret immutable if it is rendered without an API server. Later upgrades
@@ -189,27 +197,31 @@ def _check_chart(namespace: Namespace) -> None:
         "--type=merge",
         '--patch={"immutable": true}',
     )
-    upgrade(5)
-    namespace.expect_nodes([1, 2, 2])
+    upgrade(replicas=5)
+    namespace.expect_nodes(per_worker=[1, 2, 2])
     if template_and_passwords() != before:
         raise Failure("scaling the chart restarts its nodes, or changes their passwords")
 
     namespace.processes.wait_until(
-        "balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS
+        "balancers, web apps and a backup have pods",
+        has_balancer_webapp_and_backup_pods,
+        POLL_SECONDS,
     )
 
     # The chart must refuse to go from five nodes to two, even by way of three or none: nodes that
     # were scaled away stay members for a while, and with 0 replicas they all stay members.
-    for allowed in [5, 3, 0]:
-        upgrade(allowed)
+    for intermediate_count in [5, 3, 0]:
+        upgrade(intermediate_count)
         try:
-            upgrade(2)
+            upgrade(replicas=2)
         except Failure as refusal:
             if "would lose the quorum" not in str(refusal):
                 raise
         else:
-            raise Failure(f"the chart was scaled from five nodes to two, by way of {allowed}")
+            raise Failure(
+                f"the chart was scaled from five nodes to two, by way of {intermediate_count}"
+            )
 
-    upgrade(3)
+    upgrade(replicas=3)
     if template_and_passwords() != before:
         raise Failure("stopping the nodes changes their passwords")

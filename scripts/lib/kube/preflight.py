@@ -20,7 +20,9 @@ SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 
 
-def check(programs: Path) -> None:
+def check(kubernetes_dir: Path) -> None:
+    # Builds Quorate while the network is still available, and then restarts this script in the
+    # new namespaces.
     namespaces.enter(
         ["--user", "--map-root-user", "--net"], lambda: {"QUORATE_BINARY": binaries.quorate()}
     )
@@ -30,22 +32,27 @@ def check(programs: Path) -> None:
 
     with processes_with_kept_logs("preflight") as processes:
         port = processes.reserve_port()
-        local = Kubeadm(programs, processes.folder, port, {})
-        local.write_files()
+        # The configuration for a local etcd provides the certificates and flags of the node.
+        local_kubeadm = Kubeadm(kubernetes_dir, processes.folder, port, etcd_config={})
+        local_kubeadm.write_files()
 
-        kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
-        endpoints = Store(kind, local, processes, size=1).start_for_api_server()
+        kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], kubeadm_etcd={})
+        endpoints = Store(kind, local_kubeadm, processes, size=1).start_for_api_server()
         external = {
             "endpoints": endpoints,
-            "caFile": str(local.pki / "etcd/ca.crt"),
-            "certFile": str(local.pki / "apiserver-etcd-client.crt"),
-            "keyFile": str(local.pki / "apiserver-etcd-client.key"),
+            "caFile": str(local_kubeadm.pki / "etcd/ca.crt"),
+            "certFile": str(local_kubeadm.pki / "apiserver-etcd-client.crt"),
+            "keyFile": str(local_kubeadm.pki / "apiserver-etcd-client.key"),
         }
 
         # The checks of the machine fail, as it has no container runtime. This turns all failures
         # into warnings.
-        kubeadm = Kubeadm(programs, processes.folder, port, {"external": external})
-        output = kubeadm.phase("preflight", "--dry-run", "--ignore-preflight-errors=all", "--v=1")
+        kubeadm = Kubeadm(
+            kubernetes_dir, processes.folder, port, etcd_config={"external": external}
+        )
+        output = kubeadm.run_phase(
+            "preflight", "--dry-run", "--ignore-preflight-errors=all", "--v=1"
+        )
 
         if "validating the external etcd version" not in output:
             raise Failure(f"kubeadm did not check the version:\n{output}")

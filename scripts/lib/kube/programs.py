@@ -13,28 +13,29 @@ COREDNS_VERSION = "1.8.4"
 
 def kubernetes() -> Path:
     """The folder with kubeadm, kubectl, the control plane and kube-proxy."""
-    return _from_conda(
+    return _install_from_conda(
         "kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "bin/kubectl"
     ).parent
 
 
 def helm() -> Path:
-    return _from_conda("helm", HELM_VERSION, ["kubernetes-helm"], "bin/helm")
+    return _install_from_conda("helm", HELM_VERSION, ["kubernetes-helm"], "bin/helm")
 
 
 def coredns() -> Path:
-    return _from_conda("coredns", COREDNS_VERSION, ["coredns"], "bin/coredns")
+    return _install_from_conda("coredns", COREDNS_VERSION, ["coredns"], "bin/coredns")
 
 
 def network_plugins() -> Path:
     """The folder with the plugins of CNI."""
-    return _from_conda("cni", CNI_VERSION, ["cni-plugins"], "lib/cni/ptp").parent
+    return _install_from_conda("cni", CNI_VERSION, ["cni-plugins"], "lib/cni/ptp").parent
 
 
-def _from_conda(name: str, version: str, packages: list[str], program: str) -> Path:
+def _install_from_conda(name: str, version: str, packages: list[str], program: str) -> Path:
+    """Installs the packages unless they are present, and returns the full path of `program`."""
     prefix = ROOT / f"target/{name}-{version}"
-    finished = prefix / "installed"
-    if not finished.exists() or not (prefix / program).exists():
+    installed_marker = prefix / "installed"
+    if not installed_marker.exists() or not (prefix / program).exists():
         if not shutil.which("micromamba"):
             raise Failure(f"micromamba is missing, which installs {name} from conda-forge")
 
@@ -54,5 +55,5 @@ def _from_conda(name: str, version: str, packages: list[str], program: str) -> P
                 *pinned,
             ]
         )
-        finished.touch()
+        installed_marker.touch()
     return prefix / program

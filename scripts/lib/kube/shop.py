@@ -17,13 +17,13 @@ from .manifests import POLL_SECONDS, Namespace
 MANIFESTS = ROOT / "examples/shop/kubernetes"
 
 
-def check(plane: ControlPlane, processes: Processes, programs: Path) -> None:
-    kubectl = Namespace("shop", plane, processes, programs).kubectl
+def check(plane: ControlPlane, processes: Processes, kubernetes_dir: Path) -> None:
+    kubectl = Namespace("shop", plane, processes, kubernetes_dir).kubectl
 
-    def get(*what: str) -> Any:
-        return json.loads(kubectl("get", *what, "--output=json"))
+    def get(*resources: str) -> Any:
+        return json.loads(kubectl("get", *resources, "--output=json"))
 
-    def is_scaled() -> bool:
+    def is_scaled_to_minimum() -> bool:
         autoscaler = get("hpa/storefront")
         conditions = {
             condition["type"]: condition["status"]
@@ -36,21 +36,23 @@ def check(plane: ControlPlane, processes: Processes, programs: Path) -> None:
             and replicas == autoscaler["spec"]["minReplicas"] > 1
         )
 
-    def has_pods() -> bool:
+    def has_all_pods() -> bool:
         """The namespace admits only pods that meet the restricted security standard."""
         workloads = get("deployments,statefulsets")["items"]
-        is_complete = all(
+        has_all_replicas = all(
             workload["status"].get("replicas") == workload["spec"]["replicas"]
             for workload in workloads
         )
-        return is_complete and get("job/setup")["status"].get("active") == 1
+        return has_all_replicas and get("job/setup")["status"].get("active") == 1
 
     log_progress("applying the manifests of the shop")
     kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", MANIFESTS)
     processes.wait_until(
-        "the autoscaler has scaled the storefront to its minimum", is_scaled, POLL_SECONDS
+        "the autoscaler has scaled the storefront to its minimum",
+        is_scaled_to_minimum,
+        POLL_SECONDS,
     )
-    processes.wait_until("all pods of the shop exist", has_pods, POLL_SECONDS)
+    processes.wait_until("all pods of the shop exist", has_all_pods, POLL_SECONDS)
     log_progress(
         "the manifests are valid, all pods are admitted, and the autoscaler controls the storefront"
     )

@@ -61,16 +61,15 @@ class Store(Cluster):
         return [node.client_url for node in self.nodes]
 
     def remove(self, node: Node) -> None:
-        """What `kubeadm reset` does."""
+        """Removes the member and deletes its data, as `kubeadm reset` does."""
         membership.remove(self, node)
         self.stop(node)
         shutil.rmtree(node.data)
 
     def join(self, node: Node) -> None:
-        """What `kubeadm join` does."""
+        """Adds the node as a learner and promotes it, as `kubeadm join` does."""
         membership.add(self, node, is_learner=True)
-        # `EXISTING` is the flag --initial-cluster-state=existing.
-        self.start_node(node, membership.EXISTING)
+        self.start_node(node, membership.EXISTING_CLUSTER_FLAGS)
         membership.promote(self, node)
 
     def cluster_status(self, node: Node) -> Any:
@@ -78,7 +77,7 @@ class Store(Cluster):
         response = node.client().call_once("GET", "/v1/cluster")
         return {} if response.is_outage else response.json()
 
-    def quorate(self, *arguments: str | Path) -> None:
+    def run_quorate_command(self, *arguments: str | Path) -> None:
         """Runs a command of Quorate as a client of the nodes."""
         output_of([self.kind.node_command[0], *arguments, *self.client_flags()])
 
@@ -88,7 +87,7 @@ class Store(Cluster):
         Watchers must then read everything again.
         """
         for node in self.nodes:
-            self.quorate(
+            self.run_quorate_command(
                 "snapshot",
                 "restore",
                 url,
@@ -104,14 +103,15 @@ class Store(Cluster):
         standby = Store(
             self.kind, self._kubeadm, self.processes, name=f"{self.nodes[0].name}-standby"
         )
+        # Each name gets the prefix "standby-", as in --standby-of.
         flags = {"of": ",".join(node.client_url for node in self.nodes), **self._credentials.flags}
         for node in standby.nodes:
             standby.start_node(node, {f"standby-{name}": value for name, value in flags.items()})
         return standby
 
-    def move_to(self, other: "Store") -> None:
-        """Gives the nodes of another cluster the client URLs of this one, as a change
-        of DNS would.
+    def replace_nodes_with(self, other: "Store") -> None:
+        """Kills this cluster's nodes, and restarts the nodes of `other` on their client URLs,
+        which simulates a change of DNS.
         """
         for old, new in zip(self.nodes, other.nodes, strict=True):
             old.process.kill()
@@ -123,7 +123,8 @@ class Store(Cluster):
 
     def _start_balancer(self, program: Path) -> str:
         pki = self._pki
-        # All of kubeadm's certificates have a common name, and the balancer's must have none.
+        # The balancer needs a client certificate without a common name, which the nodes would take
+        # for a user name. All of kubeadm's certificates have one.
         output_of([
             "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/O=balancer",
             "-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=clientAuth",
@@ -145,7 +146,7 @@ class Store(Cluster):
         }
 
         self.processes.start("balancer", program, "balancer", *flag_arguments(flags))
-        stats = Client(stats_port, None, CALL_SECONDS_MAX)
+        stats = Client(stats_port, tls=None, timeout_seconds=CALL_SECONDS_MAX)
         self.processes.wait_until(
             "the balancer is ready", lambda: stats.call_once("GET", "/readyz").is_ok
         )

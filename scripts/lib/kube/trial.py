@@ -40,7 +40,7 @@ class Results:
 
 
 @contextmanager
-def cluster_on(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
+def running_cluster(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
     with processes_with_kept_logs(kind.name) as processes:
         log_progress(f"{kind.title}: starting three nodes")
         kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
@@ -64,7 +64,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
 
     history = counter.history
     results = Results()
-    fills = first_fills = cluster.plane.watch_cache_initializations()
+    cache_fills = initial_cache_fills = cluster.plane.watch_cache_initializations()
 
     for fault in faults:
         if fault.is_only_for_quorate and cluster.store.kind.name != "quorate":
@@ -76,14 +76,14 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
         fault.inject(FaultTarget(cluster.store, counter, cluster.processes, cluster.plane, churn))
         _wait_for_recovery(cluster, counter, churn)
 
-        pause = history.longest_pause(began)
+        pause = history.longest_write_pause(began)
         results.pauses.setdefault(fault.title, []).append(pause)
-        earlier_fills, fills = fills, cluster.plane.watch_cache_initializations()
+        previous_cache_fills, cache_fills = cache_fills, cluster.plane.watch_cache_initializations()
         log_progress(
             f"  writes paused for {pause:.2f} s, "
-            f"events were up to {history.longest_delay(began):.2f} s late; "
-            f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: "
-            f"{fills - earlier_fills}"
+            f"events were up to {history.longest_event_delay(began):.2f} s late; "
+            f"unknown outcomes: {history.count_writes(Outcome.UNKNOWN, began)}, caches refilled: "
+            f"{cache_fills - previous_cache_fills}"
         )
 
     counter.finish()
@@ -93,10 +93,10 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
     )
 
     results.totals = {
-        "in all: acknowledged writes": f"{history.count(Outcome.ACKNOWLEDGED):,}",
-        "writes with an unknown outcome": f"{history.count(Outcome.UNKNOWN):,}",
-        "longest delay of an event": f"{history.longest_delay(0):.2f} s",
-        "caches that the API server refilled": f"{fills - first_fills:,}",
+        "in all: acknowledged writes": f"{history.count_writes(Outcome.ACKNOWLEDGED):,}",
+        "writes with an unknown outcome": f"{history.count_writes(Outcome.UNKNOWN):,}",
+        "longest delay of an event": f"{history.longest_event_delay(since=0):.2f} s",
+        "caches that the API server refilled": f"{cache_fills - initial_cache_fills:,}",
         "exits of controller manager or scheduler": f"{cluster.processes.restarts()}",
     }
     return results
@@ -104,15 +104,14 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
 
 def _wait_for_recovery(cluster: Cluster, counter: Counter, churn: Churn) -> None:
     cluster.store.wait_until_ready()
-    membership.check(cluster.store)
+    membership.wait_until_all_agree(cluster.store)
     cluster.plane.wait_until_ready()
     churn.wait_for_rollout()
     counter.wait_for_write()
     counter.wait_for_watch()
 
 
-def table(columns: dict[str, Results]) -> str:
-    """In Markdown."""
+def markdown_table(columns: dict[str, Results]) -> str:
     all_results = list(columns.values())
     rows = [[f"Kubernetes {KUBERNETES_VERSION}: longest pause of writes", *columns]]
     rows += [

@@ -19,26 +19,26 @@ from typing import Any
 from bench.usage import disk_mb
 from launcher.processes import Failure, log_progress
 
-from .pods import PREFIX, START_SECONDS_MAX, PodCluster
+from .pods import PODS_PREFIX, START_SECONDS_MAX, PodCluster
 from .rows import Figures, measure_restart
 
 RATE_TITLE_PREFIX = "updates a second with"
 PODS_PER_REPORT = 500_000
 IDLE_WAIT_SECONDS_MAX = 600
-# Concurrent creations end in any order, so an interrupted run leaves gaps among its last pods.
+# Concurrent creations finish in any order, so an interrupted run leaves gaps among its last pods.
 GAP_PODS_MAX = 50_000
 
 
 def count_pods(cluster: PodCluster) -> int:
-    key = base64.b64encode(PREFIX.encode()).decode()
-    end = base64.b64encode(PREFIX.encode() + b"\xff").decode()
+    key = base64.b64encode(PODS_PREFIX.encode()).decode()
+    end = base64.b64encode(PODS_PREFIX.encode() + b"\xff").decode()
     response = cluster.nodes[0].call("kv/range", {"key": key, "range_end": end, "count_only": True})
     return int(response.json().get("count", 0))
 
 
 def baseline(cluster: PodCluster, args: Namespace) -> Figures:
     """Measures updates with few pods, for comparison with `update` after `fill`."""
-    if cluster.pods > args.pods:
+    if cluster.pod_count > args.pods:
         log_progress("  left out: the data that was kept has more pods")
         return
     cluster.create_pods_up_to(args.pods)
@@ -46,39 +46,39 @@ def baseline(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def fill(cluster: PodCluster, args: Namespace) -> Figures:
-    # Pods that an earlier run has kept may have gaps at their end, so the last ones are created
-    # again.
-    if cluster.pods < args.many_pods:
-        cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
+    # Data that is reused from an interrupted run may lack some of its last pods, so those are
+    # created again.
+    if cluster.pod_count < args.many_pods:
+        cluster.pod_count = max(0, cluster.pod_count - GAP_PODS_MAX)
 
     started = time.monotonic()
-    while cluster.pods < args.many_pods:
-        next_report = (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT
+    while cluster.pod_count < args.many_pods:
+        next_report = (cluster.pod_count // PODS_PER_REPORT + 1) * PODS_PER_REPORT
         phase = cluster.create_pods_up_to(min(args.many_pods, next_report))
         rate = phase["rows"][0]["ops_per_s"]
         log_progress(
-            f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, "
-            f"memory {cluster.memory_mb():,.0f} MB"
+            f"  {cluster.pod_count:,} pods, {rate:,.0f} a second: "
+            f"disk {cluster.disk_mb():,.0f} MB, memory {cluster.memory_mb():,.0f} MB"
         )
     yield "time, s", time.monotonic() - started
 
     cluster.wait_until_idle()
-    yield f"disk with {cluster.pods:,} pods, MB", cluster.disk_mb()
+    yield f"disk with {cluster.pod_count:,} pods, MB", cluster.disk_mb()
     yield "memory, MB", cluster.memory_mb()
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
 def update(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.wait_until_idle()
-    phase, usage = cluster.update("--total", args.updates)
+    phase, usage = cluster.update_pods("--total", args.updates)
     updates = phase["rows"][0]
-    yield f"{RATE_TITLE_PREFIX} {cluster.pods:,} pods", updates["ops_per_s"]
+    yield f"{RATE_TITLE_PREFIX} {cluster.pod_count:,} pods", updates["ops_per_s"]
     yield "CPU time per update, µs", usage.cpu_seconds * 1e6 / updates["ops"]
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
 def update_rate(figures: dict[str, dict[str, float]], system: str) -> float | None:
-    """The rate that `update` has yielded for one of the compared systems, such as "this" tree."""
+    """The rate that `update` yielded for a system. `figures` maps titles to values by system."""
     for title, by_system in figures.items():
         if title.startswith(RATE_TITLE_PREFIX) and system in by_system:
             return by_system[system]
@@ -112,11 +112,11 @@ def join(cluster: PodCluster, args: Namespace) -> Figures:
         yield "CPU time of both, s", (cluster.usage() - before).cpu_seconds
 
         cluster.wait_until_idle()
-        _, usual = _under_load(cluster, args, lambda: time.sleep(args.seconds))
-        seconds, meanwhile = _under_load(cluster, args, cluster.add_node)
+        _, updates_before = _time_under_load(cluster, args, lambda: time.sleep(args.seconds))
+        seconds, updates_during = _time_under_load(cluster, args, cluster.add_node)
         yield f"a third has caught up at {args.rate:,} updates a second, s", seconds
-        yield "their p99 before, ms", usual["p99_ms"]
-        yield "their p99 meanwhile, ms", meanwhile["p99_ms"]
+        yield "their p99 before, ms", updates_before["p99_ms"]
+        yield "their p99 meanwhile, ms", updates_during["p99_ms"]
         yield "disk of the third, MB", disk_mb(cluster.nodes[-1].data)
         yield "peak memory of a node, MB", cluster.peak_memory_mb()
     finally:
@@ -124,13 +124,13 @@ def join(cluster: PodCluster, args: Namespace) -> Figures:
             cluster.remove_last_node()
 
 
-def _under_load(
+def _time_under_load(
     cluster: PodCluster, args: Namespace, work: Callable[[], object]
 ) -> tuple[float, Any]:
     """The duration of some work, and the results of the updates during that time."""
-    load = [
+    load_flags = [
         "--pods",
-        cluster.pods,
+        cluster.pod_count,
         "--working-set",
         10_000,
         "--watchers",
@@ -141,7 +141,9 @@ def _under_load(
         f"{START_SECONDS_MAX}s",
     ]
 
-    command = cluster.command("bench", "kube", "update", *load, "--prefix", PREFIX, "-w", "json")
+    command = cluster.command(
+        "bench", "kube", "update", *load_flags, "--prefix", PODS_PREFIX, "-w", "json"
+    )
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
         lines = iter(child.stdout or [])
         try:
@@ -167,7 +169,7 @@ def backup(cluster: PodCluster, _: Namespace) -> Figures:
 
 
 def restore(cluster: PodCluster, _: Namespace) -> Figures:
-    """Restores beside the node's data, and starts the result in its place."""
+    """Restores the backup into a second data directory, and starts the node on that directory."""
     node = cluster.nodes[0]
     cluster.kill()
     node.data = cluster.folder / "restored"
@@ -181,8 +183,8 @@ def restore(cluster: PodCluster, _: Namespace) -> Figures:
         yield "disk, MB", disk_mb(node.data)
         yield "first start, s", cluster.start()
         yield "peak memory of the node, MB", cluster.peak_memory_mb()
-        if (count := count_pods(cluster)) != cluster.pods:
-            raise Failure(f"{count} of {cluster.pods} pods were restored")
+        if (count := count_pods(cluster)) != cluster.pod_count:
+            raise Failure(f"{count} of {cluster.pod_count} pods were restored")
     finally:
         cluster.kill()
         shutil.rmtree(node.data, ignore_errors=True)

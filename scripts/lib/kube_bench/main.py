@@ -15,13 +15,13 @@ from launcher import arguments, binaries
 from launcher.processes import ROOT, Failure, exit_on_signals, log_progress, temporary_folder
 
 from . import long, steady
-from .pods import PodCluster, running
-from .results import SYSTEMS, THIS, Results
+from .pods import PodCluster, running_cluster
+from .results import SYSTEMS, THIS_TREE, Results
 from .rows import ROW_GROUPS, ROWS, Figures
 
 # The exceptions with which a measurement fails. OSError is among them, because it is raised when
 # the CPU clock or the /proc files of a node that has exited are read.
-FAILURES = (Failure, OSError)
+MEASUREMENT_ERRORS = (Failure, OSError)
 
 
 def main(description: str) -> int:
@@ -33,15 +33,15 @@ def main(description: str) -> int:
 
     results = Results(args.json, args.add)
     try:
-        client = binaries.quorate()
-        commands = {
-            system: _command(system, client, args, results)
+        quorate = binaries.quorate()
+        node_commands = {
+            system: _node_command(system, quorate, args, results)
             for system in SYSTEMS
             if system in args.sides
         }
-        run = {"compare": _compare, "long": _run_long, "steady": steady.run}[args.form]
-        return 0 if run(commands, client, args, results) else 1
-    except FAILURES as failure:
+        run = {"compare": _run_comparison, "long": _run_long, "steady": steady.run}[args.form]
+        return 0 if run(node_commands, quorate, args, results) else 1
+    except MEASUREMENT_ERRORS as failure:
         print(f"FAILED: {failure}", file=sys.stderr)
         return 1
     finally:
@@ -79,7 +79,7 @@ def _parse(description: str) -> argparse.Namespace:
     )
     add(
         "--many-pods",
-        type=_positive,
+        type=_positive_int,
         metavar="N",
         help="pods of list and restart (1,000,000), or of long (10,000,000)",
     )
@@ -103,13 +103,19 @@ def _parse(description: str) -> argparse.Namespace:
         ("stalled", 900, "watches that do not read, each on its own connection"),
         ("stalled-mb", 53, "MB of events for them"),
     ]:
-        add(f"--{flag}", type=_positive, default=default, metavar="N", help=f"{text} ({default:,})")
+        add(
+            f"--{flag}",
+            type=_positive_int,
+            default=default,
+            metavar="N",
+            help=f"{text} ({default:,})",
+        )
     args = parser.parse_args()
 
-    def some_of(known: list[str], text: str | None, default: list[str]) -> list[str]:
+    def parse_selection(choices: list[str], text: str | None, default: list[str]) -> list[str]:
         names = text.split(",") if text else default
-        for name in set(names) - set(known):
-            parser.error(f"{name!r} is none of {', '.join(known)}")
+        for name in set(names) - set(choices):
+            parser.error(f"{name!r} is none of {', '.join(choices)}")
         return names
 
     is_long = args.form == "long"
@@ -122,8 +128,8 @@ def _parse(description: str) -> argparse.Namespace:
     # Filling etcd with many pods takes long. If there is another build to compare with, that is
     # only done on request.
     args.skips_large_etcd_rows = not args.sides and "against" in systems
-    args.rows = some_of(rows, args.rows, rows)
-    args.sides = some_of(systems, args.sides, [THIS] if is_long else systems)
+    args.rows = parse_selection(rows, args.rows, rows)
+    args.sides = parse_selection(systems, args.sides, [THIS_TREE] if is_long else systems)
     args.many_pods = args.many_pods or (10_000_000 if is_long else 1_000_000)
 
     if is_long and (len(args.sides) > 1 or "etcd" in args.sides):
@@ -135,28 +141,30 @@ def _parse(description: str) -> argparse.Namespace:
     return args
 
 
-def _positive(text: str) -> int:
+def _positive_int(text: str) -> int:
     digits = text.replace(",", "")
     if not digits.isdecimal() or int(digits) == 0:
         raise argparse.ArgumentTypeError(f"{text!r} is no positive number")
     return int(digits)
 
 
-def _command(system: str, client: Path, args: argparse.Namespace, results: Results) -> list[str]:
-    """The command that starts a node. Also notes the title of the system."""
+def _node_command(
+    system: str, quorate: Path, args: argparse.Namespace, results: Results
+) -> list[str]:
+    """Returns the command that starts a node, and records the system's title in `results`."""
     if system == "etcd":
         etcd = binaries.etcd()
         results.titles[system] = f"etcd {binaries.version_of_etcd(etcd)}"
         return [str(etcd)]
-    if system == THIS:
+    if system == THIS_TREE:
         results.titles[system] = "Quorate"
-        return [str(client), "node"]
+        return [str(quorate), "node"]
     results.titles[system], program = binaries.baseline_build(args.against)
     return [str(program), "node"]
 
 
-def _compare(
-    commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
+def _run_comparison(
+    node_commands: dict[str, list[str]], quorate: Path, args: argparse.Namespace, results: Results
 ) -> bool:
     """Measures the rows on each system, and returns whether all succeeded.
 
@@ -165,43 +173,47 @@ def _compare(
     has_succeeded = True
     for group in ROW_GROUPS:
         rows = {name: row for name, row in group.rows.items() if name in args.rows}
-        for system, command in commands.items():
-            if not rows or (
-                system == "etcd" and group.has_many_pods and args.skips_large_etcd_rows
-            ):
+        for system, command in node_commands.items():
+            is_large_etcd_group = system == "etcd" and group.has_many_pods
+            if not rows or (is_large_etcd_group and args.skips_large_etcd_rows):
                 continue
 
             try:
                 with (
                     temporary_folder("bench") as folder,
-                    running(command, client, folder, group.nodes) as cluster,
+                    running_cluster(command, quorate, folder, group.node_count) as cluster,
                 ):
                     for name, row in rows.items():
                         _measure(name, row, system, cluster, args, results)
-            except FAILURES as failure:
+            except MEASUREMENT_ERRORS as failure:
                 log_progress(f"FAILED: {failure}")
                 has_succeeded = False
     return has_succeeded
 
 
 def _run_long(
-    commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
+    node_commands: dict[str, list[str]], quorate: Path, args: argparse.Namespace, results: Results
 ) -> bool:
-    ((system, command),) = commands.items()
+    ((system, command),) = node_commands.items()
     with temporary_folder("bench") as temporary:
         folder = (args.keep or temporary).absolute()
         folder.mkdir(parents=True, exist_ok=True)
-        with running(command, client, folder, 1) as cluster:
-            cluster.pods = long.count_pods(cluster)
+        with running_cluster(command, quorate, folder, size=1) as cluster:
+            cluster.pod_count = long.count_pods(cluster)
             for name, step in long.STEPS.items():
                 if name in args.rows:
                     cluster.reset_peak_memory()
                     _measure(f"long {name}", step, system, cluster, args, results)
 
-    small = long.update_rate(results.rows.get("long baseline", {}), system)
-    large = long.update_rate(results.rows.get("long update", {}), system)
-    if small and large:
-        results.add("long update", "updates a second, against the baseline", system, large / small)
+    baseline_rate = long.update_rate(results.rows.get("long baseline", {}), system)
+    rate_with_many_pods = long.update_rate(results.rows.get("long update", {}), system)
+    if baseline_rate and rate_with_many_pods:
+        results.add(
+            "long update",
+            "updates a second, against the baseline",
+            system,
+            rate_with_many_pods / baseline_rate,
+        )
     return True
 
 
@@ -217,7 +229,7 @@ def _measure(
     for index, (title, value) in enumerate(row(cluster, args)):
         # Figures of an earlier run (--add) are only dropped once there is a new one.
         if index == 0:
-            results.forget(name, system)
+            results.remove_figures(name, system)
         results.add(name, title, system, value)
 
     while cluster.errors:

@@ -15,12 +15,13 @@ from launcher import membership
 from launcher.node import Node
 from launcher.processes import Failure, Processes
 
-# Above all sizes that are measured. The defaults of etcd and of earlier builds are too small.
+# Larger than any store in these benchmarks. The default quotas of etcd and of earlier builds are
+# too small.
 QUOTA_BYTES = 128 << 30
 # A request that takes long must count as slow, not as failed.
 CALL_SECONDS_MAX = 3600
 START_SECONDS_MAX = 1800
-PREFIX = "/registry/pods/"
+PODS_PREFIX = "/registry/pods/"
 IDLE_SAMPLE_SECONDS = 0.5
 IDLE_CORES_MAX = 0.1
 
@@ -30,25 +31,25 @@ class PodCluster(MeasuredCluster):
     # The interval is short, because the time until a node is ready is a result.
     ready_poll_seconds = 0.02
 
-    def __init__(self, processes: Processes, command: list[str], client: Path, size: int) -> None:
-        nodes = [_node(number + 1, processes) for number in range(size)]
+    def __init__(self, processes: Processes, command: list[str], quorate: Path, size: int) -> None:
+        nodes = [_new_node(number + 1, processes) for number in range(size)]
         super().__init__(
-            processes, [*command, f"--quota-backend-bytes={QUOTA_BYTES}"], nodes, client
+            processes, [*command, f"--quota-backend-bytes={QUOTA_BYTES}"], nodes, quorate
         )
         self.folder = processes.folder
-        # The number of pods that were created, and of failed requests by their kind.
-        self.pods = 0
+        self.pod_count = 0
+        # The number of failed requests, by the kind of error.
         self.errors: dict[str, int] = {}
 
     def add_node(self) -> float:
         """Adds a member with an empty disk, and returns the seconds until it has caught up."""
-        node = _node(len(self.nodes) + 1, self.processes)
+        node = _new_node(len(self.nodes) + 1, self.processes)
         shutil.rmtree(node.data, ignore_errors=True)
         membership.add(self, node, is_learner=False)
         self.nodes.append(node)
 
         started = time.monotonic()
-        self.start_node(node, membership.EXISTING)
+        self.start_node(node, membership.EXISTING_CLUSTER_FLAGS)
         self.wait_for(node)
         return time.monotonic() - started
 
@@ -63,12 +64,12 @@ class PodCluster(MeasuredCluster):
     def client_flags(self, without: Node | None = None) -> list[str]:
         return [*super().client_flags(without), f"--command-timeout={CALL_SECONDS_MAX}"]
 
-    def bench(self, *words: object) -> Iterator[Any]:
+    def bench(self, *arguments: object) -> Iterator[Any]:
         """Runs `quorate bench`, and yields the JSON report of each phase when it ends.
 
         A phase is one stage of the load, such as reading the pods or updating them.
         """
-        command = self.command("bench", *words, "-w", "json")
+        command = self.command("bench", *arguments, "-w", "json")
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
             try:
                 for line in child.stdout or []:
@@ -82,23 +83,30 @@ class PodCluster(MeasuredCluster):
         if child.returncode != 0:
             raise Failure(f"{' '.join(command)} failed; errors: {self.errors}")
 
-    def bench_kube(self, *words: object) -> Iterator[Any]:
-        return self.bench("kube", *words, "--prefix", PREFIX)
+    def bench_kube(self, *arguments: object) -> Iterator[Any]:
+        return self.bench("kube", *arguments, "--prefix", PODS_PREFIX)
 
     def create_pods_up_to(self, pods: int, *flags: object) -> Any:
-        """Creates pods until there are so many."""
+        """Creates pods until `pods` of them exist, and returns the report of that phase."""
         (phase,) = self.bench_kube(
-            "create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags
+            "create",
+            "--pods",
+            pods,
+            "--existing",
+            min(self.pod_count, pods),
+            "--watchers",
+            0,
+            *flags,
         )
-        self.pods = max(self.pods, pods)
+        self.pod_count = max(self.pod_count, pods)
         return phase
 
-    def update(self, *flags: object, waits_until_idle: bool = True) -> tuple[Any, Usage]:
-        """Updates pods, and returns the results and what the nodes have consumed.
+    def update_pods(self, *flags: object, waits_until_idle: bool = True) -> tuple[Any, Usage]:
+        """Updates pods, and returns the report of that phase and the nodes' resource usage.
 
-        With `waits_until_idle`, that includes the background work that follows the updates.
+        With `waits_until_idle`, the usage includes the background work that follows the updates.
         """
-        phases = self.bench_kube("update", "--pods", self.pods, *flags)
+        phases = self.bench_kube("update", "--pods", self.pod_count, *flags)
         # Skips the first phase, which only reads the revisions of the pods.
         next(phases)
         before = self.usage()
@@ -130,16 +138,18 @@ class PodCluster(MeasuredCluster):
         return max(disk_mb(node.data) for node in self.nodes)
 
 
-def _node(number: int, processes: Processes) -> Node:
+def _new_node(number: int, processes: Processes) -> Node:
     node = Node.on_fixed_ports(number, processes)
     node.call_seconds_max = CALL_SECONDS_MAX
     return node
 
 
 @contextmanager
-def running(command: list[str], client: Path, folder: Path, size: int) -> Iterator[PodCluster]:
+def running_cluster(
+    command: list[str], quorate: Path, folder: Path, size: int
+) -> Iterator[PodCluster]:
     with closing(Processes(folder)) as processes:
-        cluster = PodCluster(processes, command, client, size)
+        cluster = PodCluster(processes, command, quorate, size)
         cluster.start()
         cluster.move_leader_to_last_node()
         yield cluster

@@ -11,12 +11,12 @@ from launcher.verdict import table
 
 # The systems being compared, each with a column in the table: etcd, the build chosen with
 # --against, and this tree.
-THIS = "this"
-SYSTEMS = ["etcd", "against", THIS]
+THIS_TREE = "this"
+SYSTEMS = ["etcd", "against", THIS_TREE]
 
 
 def format_number(value: float) -> str:
-    """At least three digits, without an exponent."""
+    """Formats a number without an exponent, and a fraction with about three significant digits."""
     if value >= 100 or value == int(value):
         return f"{value:,.0f}"
     if value >= 10:
@@ -27,18 +27,20 @@ def format_number(value: float) -> str:
 
 
 class Results:
-    def __init__(self, file: Path, adds: bool) -> None:
-        """With `adds`, begins with the figures that an earlier run has saved in `file`."""
+    def __init__(self, file: Path, keeps_saved_figures: bool) -> None:
+        """With `keeps_saved_figures`, begins with the figures of an earlier run in `file`."""
         self._file = file
         saved = (
-            json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}
+            json.loads(file.read_text())
+            if keeps_saved_figures and file.exists()
+            else {"titles": {}, "rows": {}}
         )
         # The column heading of each system. Callers set it before they add figures of that system.
         self.titles: dict[str, str] = saved["titles"]
         # By row, title of the figure, and system.
         self.rows: dict[str, dict[str, dict[str, float]]] = saved["rows"]
 
-    def forget(self, row: str, system: str) -> None:
+    def remove_figures(self, row: str, system: str) -> None:
         for values in self.rows.get(row, {}).values():
             values.pop(system, None)
 
@@ -48,9 +50,9 @@ class Results:
         values[system] = value
 
         ratios = [
-            f"{_ratio(values, other)} × {self.titles[other]}"
+            f"{_ratio_to(values, other)} × {self.titles[other]}"
             for other in values
-            if system == THIS != other and values[other]
+            if system == THIS_TREE and other != THIS_TREE and values[other]
         ]
         log_progress(
             f"  {title}: {format_number(value)}" + (f" ({', '.join(ratios)})" if ratios else "")
@@ -64,12 +66,14 @@ class Results:
 
     def table(self) -> str:
         systems = [system for system in SYSTEMS if system in self.titles]
-        others = [system for system in systems if system != THIS] if THIS in systems else []
+        other_systems = (
+            [system for system in systems if system != THIS_TREE] if THIS_TREE in systems else []
+        )
         heading = [
             "row",
             "figure",
             *(self.titles[system] for system in systems),
-            *(f"ratio to {self.titles[system]}" for system in others),
+            *(f"ratio to {self.titles[system]}" for system in other_systems),
         ]
 
         lines = [heading]
@@ -81,12 +85,20 @@ class Results:
                         for system in systems
                     ]
                     lines.append(
-                        [row, title, *cells, *(_ratio(values, system) for system in others)]
+                        [
+                            row,
+                            title,
+                            *cells,
+                            *(_ratio_to(values, system) for system in other_systems),
+                        ]
                     )
         return table(lines)
 
 
-def _ratio(values: dict[str, float], other: str) -> str:
+def _ratio_to(values: dict[str, float], other: str) -> str:
+    """This tree's value divided by that of the system `other`, or "" if that is undefined."""
     return (
-        format_number(values[THIS] / values[other]) if THIS in values and values.get(other) else ""
+        format_number(values[THIS_TREE] / values[other])
+        if THIS_TREE in values and values.get(other)
+        else ""
     )

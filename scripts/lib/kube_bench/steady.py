@@ -18,23 +18,23 @@ from launcher.node import Node
 from launcher.processes import Failure, log_progress, output_of, temporary_processes
 
 from . import streams
-from .pods import PREFIX
+from .pods import PODS_PREFIX
 from .results import Results, format_number
 from .rows import Figures
 
-NODES = 3
-PODS = 2_000
+NODE_COUNT = 3
+POD_COUNT = 2_000
 UPDATES_PER_SECOND = 10
-LEASES = 3
+LEASE_COUNT = 3
 # The interval of the Kubernetes API server.
 COMPACTION_INTERVAL = "5m"
 LIST_INTERVAL = "1m"
 SAMPLE_SECONDS = 5
 SAMPLES_PER_REPORT = 60
 # The run is divided into this many equal periods, whose peaks show whether something grows.
-PERIODS = 4
+PERIOD_COUNT = 4
 # Matches the metric of a problem that a node currently diagnoses, and captures its code.
-FINDING = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
+ACTIVE_FINDING_PATTERN = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
 
 
 @dataclass
@@ -49,7 +49,7 @@ class ObservedCluster:
     findings: set[str] = field(default_factory=set)
 
     def sample(self) -> None:
-        """Records the largest value among the nodes."""
+        """Records each quantity's maximum across the nodes, and any new findings."""
         pids = self.cluster.pids
         anonymous_kib = max(proc_field(pid, "status", "RssAnon") for pid in pids)
         self.samples.append(
@@ -62,73 +62,74 @@ class ObservedCluster:
 
         for node in self.cluster.nodes:
             metrics = node.client().call_once("GET", "/metrics").text
-            for code in set(FINDING.findall(metrics)) - self.findings:
+            for code in set(ACTIVE_FINDING_PATTERN.findall(metrics)) - self.findings:
                 log_progress(f"  {node.name} reports {code}")
                 self.findings.add(code)
 
-    def figures(self) -> Figures:
-        yield from peaks(self.samples)
-        yield "elections", _term(self.cluster) - self.first_term
+    def stop_load_and_report(self) -> Figures:
+        yield from peaks_by_period(self.samples)
+        yield "elections", _highest_term(self.cluster) - self.first_term
         yield "ended watches", sum(watch.has_ended for watch in self.watches)
         yield "kinds of findings", len(self.findings)
         self.load.interrupt()
         yield "failed requests", self.load.result()["errors"]
 
 
-def peaks(samples: list[dict[str, float]]) -> Figures:
+def peaks_by_period(samples: list[dict[str, float]]) -> Figures:
     """The peak of each quantity in each period. Compactions make single samples rise and fall."""
     for title in samples[0]:
-        for period in range(PERIODS):
-            start = len(samples) * period // PERIODS
-            end = len(samples) * (period + 1) // PERIODS
+        for period in range(PERIOD_COUNT):
+            start = len(samples) * period // PERIOD_COUNT
+            end = len(samples) * (period + 1) // PERIOD_COUNT
             peak = max(sample[title] for sample in samples[start:end])
-            yield f"peak in period {period + 1} of {PERIODS}: {title}", peak
+            yield f"peak in period {period + 1} of {PERIOD_COUNT}: {title}", peak
 
 
-def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: Results) -> bool:
-    """`commands` has the command that starts a node for each of the systems being compared."""
+def run(
+    node_commands: dict[str, list[str]], quorate: Path, args: Namespace, results: Results
+) -> bool:
     with ExitStack() as stack:
         clusters = {
-            system: stack.enter_context(_under_load(command, client))
-            for system, command in commands.items()
+            system: stack.enter_context(_cluster_under_load(command, quorate))
+            for system, command in node_commands.items()
         }
 
         started = time.monotonic()
-        for count in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
-            time.sleep(max(0, started + count * SAMPLE_SECONDS - time.monotonic()))
+        for sample_number in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
+            time.sleep(max(0, started + sample_number * SAMPLE_SECONDS - time.monotonic()))
             for system, observed in clusters.items():
                 if observed.load.has_ended():
                     raise Failure(f"the load on {results.titles[system]} has ended")
                 observed.sample()
-                if count % SAMPLES_PER_REPORT == 0:
+                if sample_number % SAMPLES_PER_REPORT == 0:
                     values = "; ".join(
                         f"{title}: {format_number(value)}"
                         for title, value in observed.samples[-1].items()
                     )
                     log_progress(
-                        f"{results.titles[system]} after {count * SAMPLE_SECONDS // 60} min: "
-                        f"{values}"
+                        f"{results.titles[system]} after "
+                        f"{sample_number * SAMPLE_SECONDS // 60} min: {values}"
                     )
 
         for system, observed in clusters.items():
             log_progress(f"steady: {results.titles[system]}")
-            for title, value in observed.figures():
+            for title, value in observed.stop_load_and_report():
                 results.add("steady", title, system, value)
     return True
 
 
 @contextmanager
-def _under_load(command: list[str], client: Path) -> Iterator[ObservedCluster]:
+def _cluster_under_load(command: list[str], quorate: Path) -> Iterator[ObservedCluster]:
     with temporary_processes("bench") as processes:
-        nodes = [Node.on_free_ports(f"n{index + 1}", processes) for index in range(NODES)]
-        cluster = MeasuredCluster(processes, command, nodes, client)
+        nodes = [Node.on_free_ports(f"n{index + 1}", processes) for index in range(NODE_COUNT)]
+        cluster = MeasuredCluster(processes, command, nodes, quorate)
         cluster.start()
 
-        pods = ["--pods", PODS, "--prefix", PREFIX]
-        output_of(cluster.command("bench", "kube", "create", *pods))
+        pod_flags = ["--pods", POD_COUNT, "--prefix", PODS_PREFIX]
+        output_of(cluster.command("bench", "kube", "create", *pod_flags))
 
-        # The load outlasts the run, which interrupts it.
-        pace = [
+        # The total is never reached, so the load continues until it is interrupted.
+        schedule_flags = [
             "--rate",
             UPDATES_PER_SECOND,
             "--total",
@@ -139,21 +140,23 @@ def _under_load(command: list[str], client: Path) -> Iterator[ObservedCluster]:
             COMPACTION_INTERVAL,
         ]
         with (
-            cluster.renewing_leases(LEASES),
+            cluster.renewing_leases(LEASE_COUNT),
             # The watches of the load resume after an error, so they would not show that a node has
             # ended them.
             streams.open_streams(
-                [node.client_port for node in nodes], "Watch/Watch", reads=True
+                [node.client_port for node in nodes], "Watch/Watch", is_reading=True
             ) as watches,
-            in_background(cluster.command("bench", "kube", "update", *pods, *pace)) as load,
+            in_background(
+                cluster.command("bench", "kube", "update", *pod_flags, *schedule_flags)
+            ) as load,
         ):
-            streams.watch_prefix(watches, PREFIX)
+            streams.watch_prefix(watches, PODS_PREFIX)
             # Waits until the load has read the pods, after which its updates begin.
             load.skip_phase()
-            yield ObservedCluster(cluster, load, watches, _term(cluster))
+            yield ObservedCluster(cluster, load, watches, _highest_term(cluster))
 
 
-def _term(cluster: MeasuredCluster) -> int:
+def _highest_term(cluster: MeasuredCluster) -> int:
     return max(
         int(node.call("maintenance/status", {}).json()["raftTerm"]) for node in cluster.nodes
     )

@@ -18,42 +18,49 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 ACK = END_STREAM = 1
 END_HEADERS = 4
+NO_FLAGS = 0
 FRAME_HEADER_BYTES = 9
+# Frames with this stream ID apply to the whole connection.
+CONNECTION_ID = 0
 # The ID of the only stream on each connection.
-STREAM = 1
-FIRST_WINDOW_BYTES = 65_535
+STREAM_ID = 1
+INITIAL_WINDOW_BYTES = 65_535
 WAIT_SECONDS_MAX = 60
 
 
-def varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + varint(number >> 7)
+def encode_varint(number: int) -> bytes:
+    return (
+        bytes([number])
+        if number < 0x80
+        else bytes([number & 0x7F | 0x80]) + encode_varint(number >> 7)
+    )
 
 
-def field(number: int, content: bytes) -> bytes:
+def encode_field(number: int, content: bytes) -> bytes:
     """Encodes a length-delimited protobuf field (wire type 2)."""
-    return varint(number << 3 | 2) + varint(len(content)) + content
+    return encode_varint(number << 3 | 2) + encode_varint(len(content)) + content
 
 
-def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+def encode_frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
 
 
 class Stream:
     """One call on its own connection.
 
-    Unless `reads` is true, the flow control window is never extended, so the server sees a client
-    that has stopped reading.
+    Unless `is_reading` is true, the flow control window is never extended, so the server sees a
+    client that has stopped reading.
     """
 
-    def __init__(self, port: int, method: str, reads: bool) -> None:
+    def __init__(self, port: int, method: str, is_reading: bool) -> None:
         self.socket = socket.create_connection((HOST, port), WAIT_SECONDS_MAX)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.has_ended = False
         self.has_data = threading.Event()
-        self._reads = reads
-        self._unread = b""
+        self._is_reading = is_reading
+        self._buffer = b""
         self._consumed_bytes = 0
-        self._sending = threading.Lock()
+        self._send_lock = threading.Lock()
 
         headers = {
             ":method": "POST",
@@ -64,55 +71,70 @@ class Stream:
         headers |= {"content-type": "application/grpc", "te": "trailers"}
         # HPACK literals, without indexing and without Huffman coding.
         literals = b"".join(
-            b"\0" + varint(len(n)) + n.encode() + varint(len(v)) + v.encode()
-            for n, v in headers.items()
+            b"\0"
+            + encode_varint(len(name))
+            + name.encode()
+            + encode_varint(len(value))
+            + value.encode()
+            for name, value in headers.items()
         )
-        self._send(
-            PREFACE + frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, STREAM, literals)
+        self._send_frames(
+            PREFACE
+            + encode_frame(SETTINGS, NO_FLAGS, CONNECTION_ID, b"")
+            + encode_frame(HEADERS, END_HEADERS, STREAM_ID, literals)
         )
 
     def send(self, message: bytes) -> None:
         """Ignores the server's window, which a few small messages a second do not fill."""
-        self._send(frame(DATA, 0, STREAM, struct.pack(">BI", 0, len(message)) + message))
+        # gRPC prefixes a message with a compression flag and its length.
+        self._send_frames(
+            encode_frame(DATA, NO_FLAGS, STREAM_ID, struct.pack(">BI", 0, len(message)) + message)
+        )
 
     def receive(self) -> None:
         try:
             received = self.socket.recv(1 << 16)
             self.has_ended |= not received
-            self._unread += received
-            while len(self._unread) >= (
-                end := FRAME_HEADER_BYTES + int.from_bytes(self._unread[:3], "big")
+            self._buffer += received
+            # A frame header has three bytes of length, then the kind, the flags and the stream ID.
+            while len(self._buffer) >= (
+                end := FRAME_HEADER_BYTES + int.from_bytes(self._buffer[:3], "big")
             ):
-                self._handle(self._unread[3], self._unread[4], self._unread[FRAME_HEADER_BYTES:end])
-                self._unread = self._unread[end:]
+                kind, flags = self._buffer[3], self._buffer[4]
+                self._handle_frame(kind, flags, self._buffer[FRAME_HEADER_BYTES:end])
+                self._buffer = self._buffer[end:]
         except OSError:
             self.has_ended = True
 
-    def _handle(self, kind: int, flags: int, payload: bytes) -> None:
+    def _handle_frame(self, kind: int, flags: int, payload: bytes) -> None:
         if kind in (SETTINGS, PING) and not flags & ACK:
-            self._send(frame(kind, ACK, 0, payload if kind == PING else b""))
+            self._send_frames(
+                encode_frame(kind, ACK, CONNECTION_ID, payload if kind == PING else b"")
+            )
         elif kind in (RST_STREAM, GOAWAY) or (kind in (DATA, HEADERS) and flags & END_STREAM):
             self.has_ended = True
         elif kind == DATA:
             self.has_data.set()
             self._consumed_bytes += len(payload)
-            if self._reads and self._consumed_bytes > FIRST_WINDOW_BYTES // 4:
+            if self._is_reading and self._consumed_bytes > INITIAL_WINDOW_BYTES // 4:
                 increment = struct.pack(">I", self._consumed_bytes)
                 self._consumed_bytes = 0
-                self._send(
-                    frame(WINDOW_UPDATE, 0, 0, increment)
-                    + frame(WINDOW_UPDATE, 0, STREAM, increment)
+                self._send_frames(
+                    encode_frame(WINDOW_UPDATE, NO_FLAGS, CONNECTION_ID, increment)
+                    + encode_frame(WINDOW_UPDATE, NO_FLAGS, STREAM_ID, increment)
                 )
 
-    def _send(self, frames: bytes) -> None:
-        with self._sending:
+    def _send_frames(self, frames: bytes) -> None:
+        with self._send_lock:
             self.socket.sendall(frames)
 
 
 def watch_prefix(watches: list[Stream], prefix: str) -> None:
     """Creates a watch on each stream."""
     # A WatchRequest with `create_request` (1), which has `key` (1) and `range_end` (2).
-    request = field(1, field(1, prefix.encode()) + field(2, prefix.encode() + b"\xff"))
+    request = encode_field(
+        1, encode_field(1, prefix.encode()) + encode_field(2, prefix.encode() + b"\xff")
+    )
     for watch in watches:
         watch.send(request)
     wait_for_responses(watches)
@@ -124,17 +146,17 @@ def wait_for_responses(streams: list[Stream]) -> None:
 
 
 @contextmanager
-def open_streams(ports: list[int], method: str, reads: bool) -> Iterator[list[Stream]]:
+def open_streams(ports: list[int], method: str, is_reading: bool) -> Iterator[list[Stream]]:
     """A stream to each of the ports. A thread answers the pings of the servers."""
-    streams = [Stream(port, method, reads) for port in ports]
-    is_over = threading.Event()
+    streams = [Stream(port, method, is_reading) for port in ports]
+    stopping = threading.Event()
 
     def receive() -> None:
         with selectors.DefaultSelector() as selector:
             for stream in streams:
                 selector.register(stream.socket, selectors.EVENT_READ, stream)
-            while not is_over.is_set():
-                for key, _ in selector.select(0.1):
+            while not stopping.is_set():
+                for key, _ in selector.select(timeout=0.1):
                     key.data.receive()
                     if key.data.has_ended:
                         selector.unregister(key.fileobj)
@@ -144,7 +166,7 @@ def open_streams(ports: list[int], method: str, reads: bool) -> Iterator[list[St
     try:
         yield streams
     finally:
-        is_over.set()
+        stopping.set()
         thread.join()
         for stream in streams:
             stream.socket.close()

@@ -1,4 +1,4 @@
-"""What the command lines of the drills, the scripts that inject faults, have in common."""
+"""Argument parsing that is shared by the drills, which are the scripts that inject faults."""
 
 import argparse
 from collections.abc import Callable, Collection
@@ -13,7 +13,7 @@ def parser(description: str | None, epilog: str | None = None) -> argparse.Argum
 
 
 def parse_with_seed(parser: argparse.ArgumentParser) -> argparse.Namespace:
-    """Adds --seed and --out to the flags of a drill that has --rounds."""
+    """Adds --seed and --out to `parser`, which must define --rounds, and parses the arguments."""
     parser.add_argument(
         "--seed",
         type=int,
@@ -34,20 +34,20 @@ def parse_with_seed(parser: argparse.ArgumentParser) -> argparse.Namespace:
     return args
 
 
-def one_of(known: Collection[str]) -> Callable[[str], str]:
+def one_of(choices: Collection[str]) -> Callable[[str], str]:
     def parse(name: str) -> str:
-        if name not in known:
-            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(known)}")
+        if name not in choices:
+            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(choices)}")
         return name
 
     return parse
 
 
-def list_of(known: Collection[str], keeps_repeats: bool = False) -> Callable[[str], list[str]]:
+def list_of(choices: Collection[str], keeps_repeats: bool = False) -> Callable[[str], list[str]]:
     """Parses a comma-separated list."""
 
     def parse(text: str) -> list[str]:
-        names = [one_of(known)(name.strip()) for name in text.split(",")]
+        names = [one_of(choices)(name.strip()) for name in text.split(",")]
         return names if keeps_repeats else list(dict.fromkeys(names))
 
     return parse

@@ -12,6 +12,7 @@ from typing import Any
 
 from .processes import HOST, Failure
 
+# The status of a `Response` after a connection error or a timeout.
 NO_RESPONSE = 0
 CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 # etcd's range of all keys: both ends are a zero byte, here in base64.
@@ -52,6 +53,7 @@ class Response:
         return f"{self.status} {message[1] if message else self.text}"
 
     def json(self) -> Any:
+        """Parses the body. Raises `Failure` unless the request has succeeded."""
         if not self.is_ok:
             raise Failure(f"unexpected response: {self}")
         return json.loads(self.text)
@@ -105,7 +107,7 @@ class Client:
     def metric(self, name: str, label: str = "") -> float:
         """The sum of the series that have `label` in their labels.
 
-        Without any, it is NaN, with which no comparison is true.
+        Returns NaN if there is no such series, so that a test against a threshold fails.
         """
         lines = self.call_once("GET", "/metrics").text.splitlines()
         values = [
@@ -119,15 +121,15 @@ class Client:
         self._connection.close()
 
     def stream(self, path: str) -> Iterator[Any]:
-        """The lines of a response, until it ends or breaks."""
+        """Yields each line of a streamed response as JSON, until the stream ends or fails."""
         try:
             self._connection.request("GET", path)
             response = self._connection.getresponse()
             if response.status != 200:
-                refusal = Response(response.status, response.read().decode(errors="replace"))
-                if refusal.is_outage:
+                error_response = Response(response.status, response.read().decode(errors="replace"))
+                if error_response.is_outage:
                     return
-                raise Failure(f"GET {path}: {refusal}")
+                raise Failure(f"GET {path}: {error_response}")
             while (line := response.readline()).endswith(b"\n"):
                 yield json.loads(line)
         except CONNECTION_ERRORS:

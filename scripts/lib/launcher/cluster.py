@@ -24,23 +24,22 @@ class Cluster:
         *,
         joins: bool = False,
     ) -> None:
-        """With `joins`, nodes get Quorate's --join instead of a static list, so that one without
-        data can join again.
+        """With `joins`, nodes get Quorate's --join instead of --initial-cluster, so that a node
+        that has lost its data can rejoin.
         """
         self.processes = processes
         self.nodes = nodes
         self._node_command = node_command
-        self._joins = joins
+        self._uses_join_flag = joins
 
     def arguments(self, flags: Flags) -> list[str]:
-        """What follows the command of a node. A subclass can add its defaults."""
+        """Converts a node's flags to command-line arguments. A subclass can add its defaults."""
         return flag_arguments(flags)
 
-    def command_of(self, node: Node, changes: Flags | None = None) -> list[str]:
-        """`changes` are flags that are added to the node's usual ones, or replace them."""
+    def command_of(self, node: Node, flag_overrides: Flags | None = None) -> list[str]:
         return [
             *self._node_command,
-            *self.arguments(node.flags | self._bootstrap_flags() | (changes or {})),
+            *self.arguments(node.flags | self._bootstrap_flags() | (flag_overrides or {})),
         ]
 
     def client_flags(self, without: Node | None = None) -> list[str]:
@@ -51,7 +50,7 @@ class Cluster:
             {"endpoints": endpoints, **(credentials.flags if credentials else {})}
         )
 
-    def start(self, changes: Flags | None = None) -> float:
+    def start(self, flag_overrides: Flags | None = None) -> float:
         """Starts all nodes, and returns the seconds until they are ready."""
         # All ports are checked before any node starts, because a node calls its peers at once, and
         # must not reach an unrelated program.
@@ -60,13 +59,13 @@ class Cluster:
 
         started = time.monotonic()
         for node in self.nodes:
-            self.start_node(node, changes)
+            self.start_node(node, flag_overrides)
         self.wait_until_ready()
         return time.monotonic() - started
 
-    def start_node(self, node: Node, changes: Flags | None = None) -> None:
+    def start_node(self, node: Node, flag_overrides: Flags | None = None) -> None:
         require_free(node.host, node.client_port, node.peer_port)
-        node.process.command = self.command_of(node, changes)
+        node.process.command = self.command_of(node, flag_overrides)
         node.process.start()
 
     def stop(self, node: Node) -> None:
@@ -85,20 +84,27 @@ class Cluster:
     def wait_for(self, node: Node) -> None:
         self.wait_until(f"{node.name} is ready", node.is_ready)
 
-    def wait_until(self, what: str, is_true: Callable[[], bool]) -> None:
-        self.poll(what, is_true, bool)
+    def wait_until(self, description: str, is_true: Callable[[], bool]) -> None:
+        self.poll(description, is_true, bool)
 
-    def poll(self, what: str, ask: Callable[[], T], is_final: Callable[[T], object]) -> T:
+    def poll(
+        self, description: str, get_answer: Callable[[], T], is_final: Callable[[T], object]
+    ) -> T:
         """Waits for as long as a start may take.
 
         A failure quotes the logs, because they may be deleted with the data.
         """
 
-        def logs(_answer: T) -> str:
+        def log_excerpts(_answer: T) -> str:
             return "".join(f"\n{node.name}:\n{node.process.last_lines()}" for node in self.nodes)
 
         return self.processes.poll(
-            what, ask, is_final, self.ready_poll_seconds, self.start_seconds_max, logs
+            description,
+            get_answer,
+            is_final,
+            self.ready_poll_seconds,
+            self.start_seconds_max,
+            log_excerpts,
         )
 
     def leads(self, node: Node) -> bool:
@@ -115,7 +121,7 @@ class Cluster:
         return next(other for other in self.nodes if other is not node)
 
     def _bootstrap_flags(self) -> Flags:
-        if self._joins:
+        if self._uses_join_flag:
             return {
                 "join": ",".join(node.peer_url for node in self.nodes),
                 "bootstrap-expect": len(self.nodes),

@@ -28,9 +28,9 @@ class Disk:
     def __init__(self, folder: Path, processes: Processes) -> None:
         self.folder = folder
         self._image = folder.with_suffix(".image")
-        # Shows whether a cut works: an unsynced write to this file should be lost in it.
-        self._control = folder / "control"
-        self._filler = folder / "old-backups"
+        # Verifies the simulated power cut, which should lose an unsynced write to this file.
+        self._marker_file = folder / "control"
+        self._filler_file = folder / "old-backups"
         self._is_frozen = False
         self._processes = processes
         # Cleanups run in reverse, so all processes have ended before this one runs.
@@ -39,14 +39,16 @@ class Disk:
         self.folder.mkdir()
         with self._image.open("xb") as image:
             image.truncate(IMAGE_BYTES)
-        _run("mkfs.ext4", "-q", "-b", str(PAGE_BYTES), "-E", "lazy_itable_init=0", self._image)
+        _run_disk_tool(
+            "mkfs.ext4", "-q", "-b", str(PAGE_BYTES), "-E", "lazy_itable_init=0", self._image
+        )
         self._mount()
-        _write_durably(self._control, SYNCED)
+        _write_durably(self._marker_file, SYNCED)
 
     def unmount(self) -> None:
         """Also frees the loop device."""
         if self.folder.is_mount():
-            _run("umount", self.folder)
+            _run_disk_tool("umount", self.folder)
 
     @property
     def available_bytes(self) -> int:
@@ -55,25 +57,26 @@ class Disk:
 
     def fill_as_user(self) -> None:
         """Fills the disk, except for the blocks that ext4 keeps for root."""
-        with self._filler.open("ab") as filler:
+        with self._filler_file.open("ab") as filler:
             os.posix_fallocate(filler.fileno(), 0, self.available_bytes)
 
     def fill(self) -> None:
         """Fills the disk, including the blocks reserved for root, because the nodes run as root."""
-        with self._filler.open("ab") as filler:
+        with self._filler_file.open("ab") as filler:
+            # Allocates ever smaller pieces, until not even one page fits.
             step = 1 << 28
-            while step >= 4096:
+            while step >= PAGE_BYTES:
                 try:
                     os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, step)
                 except OSError:
                     step //= 4
 
     def free(self) -> None:
-        self._filler.unlink()
+        self._filler_file.unlink()
 
     def free_until(self, available_bytes: int) -> None:
         while self.available_bytes < available_bytes:
-            os.truncate(self._filler, self._filler.stat().st_size - MEGABYTE)
+            os.truncate(self._filler_file, self._filler_file.stat().st_size - MEGABYTE)
 
     def freeze(self) -> None:
         # This cleanup runs before the processes are killed, because they cannot exit while they
@@ -95,6 +98,7 @@ class Disk:
             step = PAGE_BYTES * random.choice([1, 4, 64])
             with path.open("rb") as file:
                 for offset in range(0, path.stat().st_size, step):
+                    # sync_file_range returns 0 on success.
                     if random.random() < 0.5 and sync_file_range(
                         file.fileno(), offset, step, SYNC_FILE_RANGE_WRITE_AND_WAIT
                     ):
@@ -110,35 +114,36 @@ class Disk:
 
     def cut(self) -> None:
         """Simulates a power cut. All operations on the disk then fail until `power_on`."""
-        with self._control.open("r+b", buffering=0) as control:
-            if os.fstat(control.fileno()).st_dev == self._image.stat().st_dev:
+        with self._marker_file.open("r+b", buffering=0) as marker:
+            is_on_host_disk = os.fstat(marker.fileno()).st_dev == self._image.stat().st_dev
+            if is_on_host_disk:
                 raise Undecided(
                     f"{self.folder} is not mounted, so a cut would hit the machine's own disk"
                 )
-            control.write(UNSYNCED)
-            fcntl.ioctl(control, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+            marker.write(UNSYNCED)
+            fcntl.ioctl(marker, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
 
     def power_on(self) -> bool:
         """Mounts the disk again after a cut.
 
-        Returns whether the cut has dropped the unsynced write to the control file.
+        Returns whether the cut has dropped the unsynced write to the marker file.
         """
         self.unmount()
         self._mount()
 
-        found = self._control.read_bytes()
-        if found == UNSYNCED:
-            _write_durably(self._control, SYNCED)
-        elif found != SYNCED:
+        contents = self._marker_file.read_bytes()
+        if contents == UNSYNCED:
+            _write_durably(self._marker_file, SYNCED)
+        elif contents != SYNCED:
             raise Undecided(
-                f"the file system has lost synced data: {self._control} contains {found!r}"
+                f"the file system has lost synced data: {self._marker_file} contains {contents!r}"
             )
-        return found == SYNCED
+        return contents == SYNCED
 
     def _mount(self) -> None:
         # Both options keep ext4 from hiding a missing sync. By default, it flushes a file that is
         # renamed over another, and commits its journal every few seconds.
-        _run(
+        _run_disk_tool(
             "mount", "-t", "ext4", "-o", "loop,noauto_da_alloc,commit=600", self._image, self.folder
         )
 
@@ -149,7 +154,7 @@ def _write_durably(path: Path, contents: bytes) -> None:
         os.fsync(file.fileno())
 
 
-def _run(*command: str | Path) -> None:
+def _run_disk_tool(*command: str | Path) -> None:
     """Runs a command. A failure is the machine's fault, so the run neither passes nor fails."""
     try:
         output_of(command)

@@ -1,4 +1,4 @@
-"""What clients have asked and seen, in the format of crates/checkers, and its checks."""
+"""Records the calls of clients in the format of crates/checkers, and checks them."""
 
 import json
 import subprocess
@@ -35,17 +35,18 @@ class History:
         """The prefix ends with a slash."""
         self.prefix = prefix
         self.records: list[Json] = []
-        # The revision of each write, in the order of the responses.
+        # The revision of each acknowledged write by its key, in the order of the responses.
         self.acknowledged: dict[str, int] = {}
         self.cluster_ids: set[str] = set()
         # The injected faults, each with its `start_ns` and `end_ns`.
         self.faults: list[Json] = []
         # The key for `read_last`. Before the first write, it is one that does not exist.
         self._last_key = f"{prefix}none"
-        self._began = time.monotonic_ns()
+        self._began_ns = time.monotonic_ns()
 
     def now(self) -> int:
-        return time.monotonic_ns() - self._began
+        """Nanoseconds since the history was created."""
+        return time.monotonic_ns() - self._began_ns
 
     def put(
         self, client: int, endpoint: Endpoint, name: str, size: int = 0, is_read_back: bool = True
@@ -54,7 +55,7 @@ class History:
         key = self.prefix + name
         value = key.ljust(size, ".")
         body = {"key": to_base64(key), "value": to_base64(value)}
-        response = self.ask(
+        response = self.call_and_record(
             client, endpoint, {"put": {"key": key, "value": value}}, "kv/put", body, lambda _: "put"
         )
 
@@ -67,7 +68,7 @@ class History:
     def read_last(self, client: int, endpoint: Endpoint) -> Response:
         """Reads the key that was written last by any client."""
         key = self._last_key
-        return self.ask(
+        return self.call_and_record(
             client,
             endpoint,
             {"read": {"keys": {"key": key}}},
@@ -77,7 +78,7 @@ class History:
         )
 
     def read_all(self, client: int, endpoint: Endpoint) -> Response:
-        return self.ask(
+        return self.call_and_record(
             client,
             endpoint,
             {"read": {"keys": {"prefix": self.prefix}}},
@@ -87,7 +88,7 @@ class History:
         )
 
     def hash(self, client: int, endpoint: Endpoint, revision: int) -> Response:
-        def reply(answer: Json) -> Json:
+        def to_reply(answer: Json) -> Json:
             return {
                 "hash": {
                     "hash": int(answer["hash"]),
@@ -96,13 +97,13 @@ class History:
                 }
             }
 
-        return self.ask(
+        return self.call_and_record(
             client,
             endpoint,
             {"hash": {"revision": revision}},
             "maintenance/hashkv",
             {"revision": revision},
-            reply,
+            to_reply,
         )
 
     @property
@@ -110,7 +111,7 @@ class History:
         """The range of the prefix. `0` is the character after the slash."""
         return {"key": to_base64(self.prefix), "range_end": to_base64(f"{self.prefix[:-1]}0")}
 
-    def require_writes(self, who: str, found: Json, up_to: int | None = None) -> None:
+    def require_writes(self, node_name: str, range_answer: Json, up_to: int | None = None) -> None:
         """Fails unless a read of all keys has each acknowledged write, with its revision.
 
         With `up_to`, writes after that revision may be missing. A padded value counts as lost, so
@@ -118,28 +119,29 @@ class History:
         """
         revisions = {
             pair["key"]: pair["mod_revision"]
-            for pair in _read_reply(found)["read"]
+            for pair in _read_reply(range_answer)["read"]
             if pair["key"] == pair["value"]
         }
         lost = [
             key
             for key, revision in self.acknowledged.items()
-            if revision <= (up_to or revision) and revisions.get(key) != revision
+            if (not up_to or revision <= up_to) and revisions.get(key) != revision
         ]
         if lost:
             raise Failure(
-                f"{who} lacks {len(lost)} acknowledged writes, "
+                f"{node_name} lacks {len(lost)} acknowledged writes, "
                 f"such as {lost[0]} of revision {self.acknowledged[lost[0]]}"
             )
 
     def longest_pause(self, fault: Json) -> float:
         """The longest time without an acknowledged write, in seconds."""
-        ends = [
+        acknowledged_at_ns = [
             record["end_ns"]
             for record in list(self.records)
             if "put" in record["request"] and "ok" in record["outcome"]
         ]
-        return longest_gap(ends, fault["start_ns"], fault["end_ns"])[0] / 1e9
+        gap_ns, _ = longest_gap(acknowledged_at_ns, fault["start_ns"], fault["end_ns"])
+        return gap_ns / 1e9
 
     def errors(self, fault: Json) -> Counter[str]:
         during = (
@@ -161,6 +163,7 @@ class History:
         settings = {
             "operations_min": OPERATIONS_MIN,
             "faults": self.faults,
+            # The checkers' name for writers whose requests are not in the history.
             "strangers": has_other_writers,
             "older_release": has_older_release,
         }
@@ -169,24 +172,24 @@ class History:
             "".join(f"{json.dumps(record)}\n" for record in self.records)
         )
 
-        checked = subprocess.run(
+        checkers = subprocess.run(
             [quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False
         )
-        (folder / "checks.txt").write_text(checked.stdout + checked.stderr)
-        return checked.returncode
+        (folder / "checks.txt").write_text(checkers.stdout + checkers.stderr)
+        return checkers.returncode
 
-    def ask(
+    def call_and_record(
         self,
         client: int,
         endpoint: Endpoint,
         request: Json,
         method: str,
         body: Json,
-        reply: Callable[[Json], object],
+        to_reply: Callable[[Json], object],
     ) -> Response:
         """Calls `method` with `body`, and records the call as `request`.
 
-        `reply` translates the answer for the checkers.
+        `to_reply` converts a successful answer into the format of the checkers.
         """
         start_ns = self.now()
         response = endpoint.call(method, body)
@@ -195,7 +198,7 @@ class History:
         if answer := successful_message(response):
             if "cluster_id" in answer["header"]:
                 self.cluster_ids.add(answer["header"]["cluster_id"])
-            outcome = {"ok": {"revision": revision_of(answer), "reply": reply(answer)}}
+            outcome = {"ok": {"revision": revision_of(answer), "reply": to_reply(answer)}}
         else:
             outcome = {"failed" if response.is_refusal else "unknown": str(response)}
 
@@ -238,12 +241,12 @@ def revision_of(answer: Json) -> int:
     return int(answer["header"].get("revision", 0))
 
 
-def key_value(found: Json) -> Json:
-    texts: Json = {name: b64decode(found[name]).decode() for name in ["key", "value"]}
+def decode_key_value(pair: Json) -> Json:
+    texts: Json = {name: b64decode(pair[name]).decode() for name in ["key", "value"]}
     return texts | {
-        name: int(found[name]) for name in ["create_revision", "mod_revision", "version"]
+        name: int(pair[name]) for name in ["create_revision", "mod_revision", "version"]
     }
 
 
 def _read_reply(answer: Json) -> Json:
-    return {"read": [key_value(found) for found in answer.get("kvs", [])]}
+    return {"read": [decode_key_value(pair) for pair in answer.get("kvs", [])]}

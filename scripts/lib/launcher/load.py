@@ -20,13 +20,13 @@ class Workers:
         self._threads: list[threading.Thread] = []
 
     def spawn(self, work: Callable[[], object]) -> threading.Thread:
-        def guarded() -> None:
+        def run_and_record_error() -> None:
             try:
                 work()
             except Exception as error:  # noqa: BLE001 - `check` raises it
                 self.errors.append(error)
 
-        thread = threading.Thread(target=guarded, daemon=True)
+        thread = threading.Thread(target=run_and_record_error, daemon=True)
         thread.start()
         self._threads.append(thread)
         return thread

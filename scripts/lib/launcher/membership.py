@@ -8,13 +8,13 @@ from .node import Flags, Node
 from .processes import Failure
 
 # For the first start of a node that was added.
-EXISTING: Flags = {"initial-cluster-state": "existing"}
+EXISTING_CLUSTER_FLAGS: Flags = {"initial-cluster-state": "existing"}
 # kubeadm's interval between attempts to change the members.
 RETRY_SECONDS = 0.5
 
 
 def add(cluster: Cluster, node: Node, *, is_learner: bool) -> None:
-    _change(
+    _change_with_retries(
         cluster,
         node,
         "add",
@@ -23,27 +23,30 @@ def add(cluster: Cluster, node: Node, *, is_learner: bool) -> None:
 
 
 def promote(cluster: Cluster, node: Node) -> None:
-    def promotion(member: Any) -> object:
+    def promotion_request(member: Any) -> object:
         if not member:
             raise Failure(f"{node.name} was added, but is no member")
         return {"ID": member["ID"]} if member.get("isLearner") else None
 
-    _change(cluster, node, "promote", promotion)
+    _change_with_retries(cluster, node, "promote", promotion_request)
 
 
 def remove(cluster: Cluster, node: Node) -> None:
     node.process.may_exit = True
-    _change(cluster, node, "remove", lambda member: {"ID": member["ID"]} if member else None)
+    _change_with_retries(
+        cluster, node, "remove", lambda member: {"ID": member["ID"]} if member else None
+    )
 
 
-def check(cluster: Cluster) -> None:
-    """Fails unless each node lists exactly the nodes of the cluster, as voters."""
+def wait_until_all_agree(cluster: Cluster) -> None:
+    """Waits until each node lists exactly the nodes of the cluster, as voters."""
+    is_learner = False
     expected = sorted(
-        (node.name, [node.peer_url], [node.client_url], False) for node in cluster.nodes
+        (node.name, [node.peer_url], [node.client_url], is_learner) for node in cluster.nodes
     )
     for node in cluster.nodes:
 
-        def agrees(node: Node = node) -> bool:
+        def lists_expected_members(node: Node = node) -> bool:
             return expected == sorted(
                 (
                     member.get("name", ""),
@@ -55,31 +58,31 @@ def check(cluster: Cluster) -> None:
             )
 
         cluster.processes.wait_until(
-            f"{node.name} lists the members {expected}", agrees, RETRY_SECONDS
+            f"{node.name} lists the members {expected}", lists_expected_members, RETRY_SECONDS
         )
 
 
-def members(asked: Node) -> list[Any] | None:
-    """None during an outage."""
-    response = asked.call("cluster/member/list", {"linearizable": True})
+def members(contact_node: Node) -> list[Any] | None:
+    """The member list as `contact_node` reports it, or None during an outage."""
+    response = contact_node.call("cluster/member/list", {"linearizable": True})
     return None if response.is_outage else list(response.json()["members"])
 
 
-def _change(
+def _change_with_retries(
     cluster: Cluster, node: Node, method: str, request_for: Callable[[Any], object]
 ) -> None:
     """Repeats `member METHOD` for a node until it succeeds, or turns out to have taken effect.
 
     `request_for` gets the node's entry in the member list, or None if it has none. It returns the
-    request, or None if there is nothing left to do. Retries are needed because etcd refuses changes
-    for seconds after a restart.
+    request, or None if the change is in effect. Retries are needed because etcd refuses changes for
+    several seconds after a restart.
     """
-    asked = cluster.other_than(node)
-    last = ""
+    contact_node = cluster.other_than(node)
+    last_response_note = ""
 
     def is_done() -> bool:
-        nonlocal last
-        listed = members(asked)
+        nonlocal last_response_note
+        listed = members(contact_node)
         if listed is None:
             return False
 
@@ -88,13 +91,13 @@ def _change(
         if request is None:
             return True
 
-        response = asked.call(f"cluster/member/{method}", request)
-        last = f"; the last response was {response}"
+        response = contact_node.call(f"cluster/member/{method}", request)
+        last_response_note = f"; the last response was {response}"
         return response.is_ok
 
     cluster.processes.poll(
         f"`member {method}` of {node.name} succeeds",
         is_done,
         poll_seconds=RETRY_SECONDS,
-        explain=lambda _: last,
+        explain=lambda _: last_response_note,
     )

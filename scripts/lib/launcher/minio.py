@@ -12,7 +12,8 @@ from .processes import HOST, Processes
 BUCKET = "quorate"
 USER = "quorate"
 CALL_SECONDS_MAX = 10
-# The user's own settings could lead a program to another store or cluster.
+# Environment variables with these prefixes are not passed on, because they could point a program at
+# another store or cluster.
 FOREIGN_VARIABLES = ("AWS_", "MINIO_", "QUORATE_", "ETCD")
 
 
@@ -22,7 +23,7 @@ class Minio:
         self._processes = processes
         self._port = processes.reserve_port()
         self._password = secrets.token_hex(16)
-        self._objects = processes.folder / "minio/objects"
+        self._objects_dir = processes.folder / "minio/objects"
         self._paused_until: float | None = None
         self._process = processes.add("minio")
 
@@ -34,7 +35,7 @@ class Minio:
             f"--address={self._host}:{self._port}",
             f"--certs-dir={certs}",
         ]
-        self._process.command.append(str(self._objects))
+        self._process.command.append(str(self._objects_dir))
         self._process.env = self.environment() | {
             "MINIO_ROOT_USER": USER,
             "MINIO_ROOT_PASSWORD": self._password,
@@ -47,21 +48,22 @@ class Minio:
 
     def start(self) -> None:
         self._process.start()
-        client = Client(self._port, None, CALL_SECONDS_MAX, self._host)
+        client = Client(self._port, tls=None, timeout_seconds=CALL_SECONDS_MAX, host=self._host)
         self._processes.wait_until(
             "MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok
         )
-        # On a single drive, a bucket is a directory. The API for that would need a signature.
-        (self._objects / BUCKET).mkdir()
+        # On a single drive, a bucket is a directory. Creating it directly avoids having to sign an
+        # S3 request.
+        (self._objects_dir / BUCKET).mkdir()
 
     def environment(self) -> dict[str, str]:
         """This process's environment, changed so that a program reaches only this server."""
-        own = {
+        inherited = {
             name: value
             for name, value in os.environ.items()
             if not name.startswith(FOREIGN_VARIABLES)
         }
-        return own | self.access() | {"NO_PROXY": self._host}
+        return inherited | self.access() | {"NO_PROXY": self._host}
 
     def access(self) -> dict[str, str]:
         """With these variables, a program reaches this server, and asks no metadata service for
@@ -79,7 +81,7 @@ class Minio:
 
     def folder(self, path: str) -> Path:
         """The directory in which MinIO stores a path. Each object below it is a directory, too."""
-        return self._objects / BUCKET / path
+        return self._objects_dir / BUCKET / path
 
     def pause(self, seconds: float) -> None:
         """Suspends the server for `seconds`, and returns at once.

@@ -58,14 +58,14 @@ class Node:
         name: str, processes: Processes, credentials: Credentials | None = None
     ) -> "Node":
         """A node on reserved ports, which can run at the same time as the tests."""
-        port = processes.reserve_port
+        reserve_port = processes.reserve_port
         return Node(
             processes.add(name),
             processes.folder / name,
-            port(),
-            port(),
-            credentials,
-            probe_port=port(),
+            client_port=reserve_port(),
+            peer_port=reserve_port(),
+            credentials=credentials,
+            probe_port=reserve_port(),
         )
 
     @staticmethod
@@ -74,11 +74,14 @@ class Node:
     ) -> "Node":
         """A node whose ports follow from its number, so it can reuse an earlier run's data.
 
-        Up to number 9, the ports are below the range for outgoing connections.
+        Up to number 9, the ports are below the kernel's range of ephemeral ports.
         """
         name = f"n{number}"
-        port = 20079 + 1000 * number
-        return Node(processes.add(name), processes.folder / name, port, port + 1, credentials, host)
+        client_port = 20079 + 1000 * number
+        peer_port = client_port + 1
+        return Node(
+            processes.add(name), processes.folder / name, client_port, peer_port, credentials, host
+        )
 
     @property
     def name(self) -> str:
@@ -134,14 +137,15 @@ class Node:
         return f"{int(header['member_id']):x}"
 
     def metric(self, name: str, label: str = "") -> float:
-        client = Client(self.probe_port or self.client_port, None, self.call_seconds_max, self.host)
+        client = self._client_without_tls(self.probe_port or self.client_port)
         return client.metric(name, label)
 
     def is_ready(self) -> bool:
         """Whether it passes its probe or, if it has none, answers a linearizable read."""
         if self.probe_port:
-            client = Client(self.probe_port, None, self.call_seconds_max, self.host)
+            client = self._client_without_tls(self.probe_port)
             return client.call_once("GET", "/readyz").is_ok
+        # Any key will do. This one is a zero byte in base64.
         return self.call("kv/range", {"key": "AA=="}).is_ok
 
     def is_leader(self) -> bool:
@@ -150,6 +154,9 @@ class Node:
             not response.is_outage
             and response.json().get("leader") == response.json()["header"]["member_id"]
         )
+
+    def _client_without_tls(self, port: int) -> Client:
+        return Client(port, tls=None, timeout_seconds=self.call_seconds_max, host=self.host)
 
     def _url(self, port: int) -> str:
         return f"{'https' if self.credentials else 'http'}://{self.host}:{port}"

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
 HOST = "127.0.0.1"
-# Only ends a run that is stuck, so it is far above what a busy machine needs.
+# This timeout only ends a run that is stuck, so it is far above what a busy machine needs.
 WAIT_SECONDS_MAX = 240
 POLL_SECONDS = 0.1
 RESTARTS_MAX = 30
@@ -48,22 +48,22 @@ def log_progress(text: str) -> None:
 
 def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) -> str:
     """Runs a program that must succeed, and returns all that it printed."""
-    done = subprocess.run(
+    completed = subprocess.run(
         command, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
     )
-    if done.returncode != 0:
-        raise Failure(f"{' '.join(map(str, command))} failed:\n{done.stdout}")
-    return done.stdout
+    if completed.returncode != 0:
+        raise Failure(f"{' '.join(map(str, command))} failed:\n{completed.stdout}")
+    return completed.stdout
 
 
 def stdout_of(command: Sequence[str | Path], cwd: Path | None = None) -> str:
     """Returns the standard output of a script that must succeed, and that reports its own progress
     and errors.
     """
-    done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode != 0:
+    completed = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
+    if completed.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))} failed")
-    return done.stdout.removesuffix("\n")
+    return completed.stdout.removesuffix("\n")
 
 
 def require_free(host: str, *ports: int) -> None:
@@ -113,9 +113,9 @@ class Process:
             )
         self.may_exit = False
 
-    def send(self, number: signal.Signals) -> None:
+    def send(self, signal_number: signal.Signals) -> None:
         if self._child:
-            self._child.send_signal(number)
+            self._child.send_signal(signal_number)
 
     def has_exited(self) -> bool:
         return self._child is None or self._child.poll() is not None
@@ -135,7 +135,7 @@ class Process:
         self.kill()
 
     def check(self) -> None:
-        """Fails if the program has exited unasked, or starts it again as a kubelet would."""
+        """Fails if the program has exited unexpectedly, or restarts it if it is supervised."""
         if self.may_exit or self._child is None or self._child.poll() is None:
             return
         if not self.is_supervised or self.restarts == RESTARTS_MAX:
@@ -154,14 +154,14 @@ class Processes:
     def __init__(self, folder: Path, env: Mapping[str, str] = os.environ) -> None:
         self.folder = folder
         self._env = env
-        # They raise `Failure`, and are called during every wait.
+        # The checks are called during every wait, and raise `Failure` to end the run.
         self.checks: list[Callable[[], None]] = []
         self.cleanups: list[Callable[[], None]] = []
-        self._all: list[Process] = []
+        self._processes: list[Process] = []
 
     def add(self, name: str, is_supervised: bool = False) -> Process:
         process = Process(name, self.folder / f"{name}.log", self._env, is_supervised)
-        self._all.append(process)
+        self._processes.append(process)
         self.checks.append(process.check)
         self.cleanups.append(process.kill)
         return process
@@ -181,60 +181,60 @@ class Processes:
         for offset in range(len(PORTS)):
             # The factor makes processes with consecutive IDs start their search far apart.
             port = PORTS[(os.getpid() * 97 + offset) % len(PORTS)]
-            marker = socket.socket(type=socket.SOCK_DGRAM)
+            reservation = socket.socket(type=socket.SOCK_DGRAM)
             try:
-                marker.bind((HOST, port))
+                reservation.bind((HOST, port))
                 socket.create_server((HOST, port)).close()
             except OSError:
-                marker.close()
+                reservation.close()
                 continue
-            self.cleanups.append(marker.close)
+            self.cleanups.append(reservation.close)
             return port
         raise Failure(f"no port is free between {PORTS.start} and {PORTS.stop}")
 
     def wait_until(
         self,
-        what: str,
+        description: str,
         is_true: Callable[[], bool],
         poll_seconds: float = POLL_SECONDS,
         seconds_max: float = WAIT_SECONDS_MAX,
     ) -> None:
-        self.poll(what, is_true, bool, poll_seconds, seconds_max)
+        self.poll(description, is_true, bool, poll_seconds, seconds_max)
 
     def poll(
         self,
-        what: str,
-        ask: Callable[[], T],
+        description: str,
+        get_answer: Callable[[], T],
         is_final: Callable[[T], object] = bool,
         poll_seconds: float = POLL_SECONDS,
         seconds_max: float = WAIT_SECONDS_MAX,
         explain: Callable[[T], str] = lambda _: "",
     ) -> T:
-        """Returns the first final answer.
+        """Calls `get_answer` until `is_final` accepts an answer, and returns that answer.
 
         After a timeout, `explain` gets the last answer and completes the error message.
         """
         deadline = time.monotonic() + seconds_max
-        while not is_final(answer := ask()):
+        while not is_final(answer := get_answer()):
             if time.monotonic() > deadline:
                 raise WaitTimeout(
-                    f"timed out after {seconds_max} s waiting until {what}{explain(answer)}"
+                    f"timed out after {seconds_max} s waiting until {description}{explain(answer)}"
                 )
             self.sleep(poll_seconds)
         return answer
 
     def sleep(self, seconds: float) -> None:
         end = time.monotonic() + seconds
-        while (left := end - time.monotonic()) > 0:
+        while (remaining_seconds := end - time.monotonic()) > 0:
             self.check()
-            time.sleep(min(left, POLL_SECONDS))
+            time.sleep(min(remaining_seconds, POLL_SECONDS))
 
     def check(self) -> None:
         for check in self.checks:
             check()
 
     def restarts(self) -> int:
-        return sum(process.restarts for process in self._all)
+        return sum(process.restarts for process in self._processes)
 
     def keep_logs(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -250,15 +250,16 @@ def exit_on_signals() -> None:
     """Turns the first signal into an exception, and ignores later ones, which would interrupt the
     cleanup.
     """
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
     def handle_signal(received: int, _frame: object) -> None:
-        for number in numbers:
-            signal.signal(number, signal.SIG_IGN)
+        for signal_number in signals:
+            signal.signal(signal_number, signal.SIG_IGN)
+        # The shell's convention for a process that a signal has ended.
         sys.exit(128 + received)
 
-    for number in numbers:
-        signal.signal(number, handle_signal)
+    for signal_number in signals:
+        signal.signal(signal_number, handle_signal)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from .client import Response
 from .cluster import Cluster
 from .disk import Disk
-from .network import CLIENT_PORT, PEER_PORT, LinkImpairment, Network, address
+from .network import CLIENT_PORT, PEER_PORT, LinkImpairment, Network, member_address
 from .node import CALL_SECONDS_MAX, Flags, Node
 from .processes import Failure, Processes, require_free
 
@@ -30,8 +30,7 @@ class Site(Cluster):
         network: Network | None = None,
     ) -> None:
         super().__init__(processes, node_command, [])
-        # For later starts: the flags of all nodes, further flags of single nodes, and prefixes of
-        # their commands.
+        # Flags and command prefixes take effect at a node's next start. `flags` is for all nodes.
         self.flags: Flags = {}
         self.own_flags: dict[Node, Flags] = {}
         self.wrappers: dict[Node, list[str]] = {}
@@ -49,10 +48,10 @@ class Site(Cluster):
                 self.processes.folder / name,
                 CLIENT_PORT,
                 PEER_PORT,
-                None,
-                address(member),
+                credentials=None,
+                host=member_address(member),
             )
-            self.wrappers[node] = self._network.enter(member)
+            self.wrappers[node] = self._network.command_prefix(member)
         else:
             node = Node.on_free_ports(name, self.processes)
 
@@ -71,19 +70,20 @@ class Site(Cluster):
     def answer(
         self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]
     ) -> Any:
-        """Makes a call that must succeed.
+        """Makes a call that must succeed, and returns the JSON of its response.
 
-        Repeats it during a start or an election, except after an error that `is_final`.
+        Retries after errors that a start or an election can cause, unless `is_final` is true for
+        the response.
         """
-        what = f"{node.name} answers {method}"
+        description = f"{node.name} answers {method}"
         response = self.poll(
-            what,
+            description,
             lambda: node.call(method, request),
             lambda response: not response.is_outage or is_final(response),
         )
 
         if not response.is_ok:
-            raise Failure(f"{what} with {response}")
+            raise Failure(f"{description} with {response}")
         return response.json()
 
     def launch(self) -> None:
@@ -96,16 +96,16 @@ class Site(Cluster):
         self.wait_until_ready()
         return self
 
-    def start_node(self, node: Node, changes: Flags | None = None) -> None:
+    def start_node(self, node: Node, flag_overrides: Flags | None = None) -> None:
         if not self._network:
             require_free(node.host, node.client_port, node.peer_port)
-        flags = self.flags | self.own_flags.get(node, {}) | (changes or {})
+        flags = self.flags | self.own_flags.get(node, {}) | (flag_overrides or {})
         node.process.command = [*self.wrappers.get(node, []), *self.command_of(node, flags)]
         node.process.start()
 
-    def restart(self, node: Node, changes: Flags | None = None) -> None:
+    def restart(self, node: Node, flag_overrides: Flags | None = None) -> None:
         self.stop(node)
-        self.start_node(node, changes)
+        self.start_node(node, flag_overrides)
         self.wait_for(node)
 
     def crash(self, node: Node) -> None:
@@ -163,7 +163,7 @@ class Site(Cluster):
     def close_peer_port(self, node: Node) -> None:
         for other in self.nodes:
             if other is not node:
-                self.impair(other, node, LinkImpairment(drops_calls=True))
+                self.impair(other, node, LinkImpairment(drops_peer_requests=True))
 
     def repair(self) -> None:
         """Thaws all disks, and restores all links."""
@@ -172,7 +172,7 @@ class Site(Cluster):
         if self._network:
             self._network.repair()
 
-    def _signal_all(self, number: signal.Signals) -> None:
+    def _signal_all(self, signal_number: signal.Signals) -> None:
         for node in self.nodes:
             node.process.may_exit = True
-            node.process.send(number)
+            node.process.send(signal_number)

@@ -29,7 +29,7 @@ class Violation(Exception):
 
 @dataclass
 class Report:
-    """What a drill adds to its verdict."""
+    """The details that a drill fills in, which are printed or saved with its verdict."""
 
     # Lines to print before and after the verdict.
     summary: list[str] = field(default_factory=list)
@@ -57,7 +57,7 @@ def run_to_verdict(drill: Callable[[Report], None]) -> Verdict:
     """Only a `Violation` fails the drill. Any other exception leaves it undecided."""
     exit_on_signals()
     report = Report()
-    verdict, reason = _judge(drill, report)
+    verdict, reason = _run_and_classify(drill, report)
 
     if report.folder and report.figures:
         saved = {"conclusion": verdict.name.lower(), "reason": reason, **report.figures}
@@ -73,7 +73,7 @@ def run_to_verdict(drill: Callable[[Report], None]) -> Verdict:
     return verdict
 
 
-def _judge(drill: Callable[[Report], None], report: Report) -> tuple[Verdict, str]:
+def _run_and_classify(drill: Callable[[Report], None], report: Report) -> tuple[Verdict, str]:
     try:
         drill(report)
     except Violation as violation:

@@ -34,7 +34,7 @@ class SectionRecord:
 
 @dataclass
 class Journal:
-    # Identifies the code under test. Results for different code must not add up to a pass.
+    # A hash of the code under test. Results for different code must not add up to a pass.
     code: str
     seed: int
     # The name of the deliberate bug that --plant enables, or None in a normal run.
@@ -44,9 +44,9 @@ class Journal:
 
     def save(self, path: Path) -> None:
         """Replaces the file atomically, because the run may be interrupted at any time."""
-        new = path.with_suffix(".new")
-        new.write_text(json.dumps(asdict(self), indent=1))
-        new.replace(path)
+        temporary = path.with_suffix(".new")
+        temporary.write_text(json.dumps(asdict(self), indent=1))
+        temporary.replace(path)
 
 
 def load(path: Path) -> Journal:

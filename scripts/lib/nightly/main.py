@@ -23,7 +23,7 @@ from . import journal, report
 from .execution import execute
 from .journal import Journal, SectionRecord
 from .schedule import Schedule
-from .sections import SECTIONS, SIMULATION, TARGET
+from .sections import SECTIONS, SIMULATION_BINARY, TARGET_DIR
 
 DESCRIPTION = (
     "Runs the long forms of the tests, and prints a table of what has run and what has failed.\n\n"
@@ -34,11 +34,11 @@ DESCRIPTION = (
     "target/nightly, and those of the run before it in target/nightly.previous.\n"
     "Exit code: 0 if all sections passed, 1 if one failed, 2 if one did not run."
 )
-FOLDER = TARGET / "nightly"
-JOURNAL = FOLDER / "journal.json"
-BUDGET_SECONDS = 2 * 3600
+RUN_FOLDER = TARGET_DIR / "nightly"
+JOURNAL_FILE = RUN_FOLDER / "journal.json"
+DEFAULT_BUDGET_SECONDS = 2 * 3600
 BUDGET_SECONDS_MAX = 7 * 24 * 3600
-UNITS = {"h": 3600, "m": 60, "s": 1}
+SECONDS_BY_UNIT = {"h": 3600, "m": 60, "s": 1}
 
 
 def main() -> int:
@@ -48,24 +48,21 @@ def main() -> int:
     try:
         if not shutil.which("cargo-nextest"):
             raise Failure("cargo-nextest is missing: run cargo install --locked cargo-nextest")
-        with _lock():
+        with _exclusive_run_lock():
             if subprocess.run([ROOT / "scripts/test", "setup", "build"], check=False).returncode:
                 raise Failure("the tests cannot be built")
             run = _resume_run(args) if args.resume else _create_run(args)
-            return _run(run, args.complete)
+            return _run_and_report(run, args.complete)
     except (Failure, OSError) as error:
         print(f"UNDECIDED: {error}")
         return Verdict.UNDECIDED
 
 
 @contextmanager
-def _lock() -> Iterator[None]:
-    """Excludes other runs.
-
-    Steps inherit the lock, so that no run begins beside a step that has outlived a killed run.
-    """
-    TARGET.mkdir(exist_ok=True)
-    with (TARGET / "nightly.lock").open("w") as lock:
+def _exclusive_run_lock() -> Iterator[None]:
+    """Steps inherit the lock, so a step that has outlived a killed run still blocks a new run."""
+    TARGET_DIR.mkdir(exist_ok=True)
+    with (TARGET_DIR / "nightly.lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -76,14 +73,16 @@ def _lock() -> Iterator[None]:
         yield
 
 
-def _run(run: Journal, is_complete: bool) -> int:
+def _run_and_report(run: Journal, finishes_fixed_lists: bool) -> int:
     sections = [section for section in SECTIONS if section.name in run.sections]
     log_progress(f"seed {run.seed}, budget {report.format_duration(run.budget_seconds)}")
-    run.save(JOURNAL)
-    os.environ.setdefault("QUORATE_BINARY", str(TARGET / "ci/quorate"))
+    run.save(JOURNAL_FILE)
+    os.environ.setdefault("QUORATE_BINARY", str(TARGET_DIR / "ci/quorate"))
 
     try:
-        schedule = Schedule(run, FOLDER, is_complete, execute, lambda: run.save(JOURNAL))
+        schedule = Schedule(
+            run, RUN_FOLDER, finishes_fixed_lists, execute, lambda: run.save(JOURNAL_FILE)
+        )
         schedule.run(sections)
         verdict = report.verdict(run)
         conclusion = report.conclusion(run)
@@ -92,17 +91,17 @@ def _run(run: Journal, is_complete: bool) -> int:
         conclusion = "UNDECIDED: interrupted. Continue with --resume."
 
     summary = f"{report.table(run, sections)}\n{report.failures(run)}\n\n{conclusion}\n"
-    (FOLDER / "summary.md").write_text(summary)
+    (RUN_FOLDER / "summary.md").write_text(summary)
     print(f"\n{summary}", end="")
     return verdict
 
 
 def _resume_run(args: argparse.Namespace) -> Journal:
     try:
-        run = journal.load(JOURNAL)
+        run = journal.load(JOURNAL_FILE)
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise Failure(
-            f"cannot read {JOURNAL} ({error!r}): begin a new run without --resume"
+            f"cannot read {JOURNAL_FILE} ({error!r}): begin a new run without --resume"
         ) from None
 
     if run.code != _hash_code_under_test():
@@ -114,8 +113,10 @@ def _resume_run(args: argparse.Namespace) -> Journal:
         )
 
     run.budget_seconds = args.budget or run.budget_seconds
-    wanted = args.sections or ([section.name for section in SECTIONS] if args.complete else [])
-    run.sections = {name: SectionRecord() for name in wanted} | run.sections
+    requested_sections = args.sections or (
+        [section.name for section in SECTIONS] if args.complete else []
+    )
+    run.sections = {name: SectionRecord() for name in requested_sections} | run.sections
     return run
 
 
@@ -124,39 +125,42 @@ def _require_known_planted_bug(name: str) -> None:
 
     Otherwise a misspelled name would fail the run, which looks as if the bug had been found.
     """
-    trial = subprocess.run(
-        [SIMULATION, "run", "0", "--seconds", "0", "--json", "--plant", name],
+    simulation = subprocess.run(
+        [SIMULATION_BINARY, "run", "0", "--seconds", "0", "--json", "--plant", name],
         capture_output=True,
         text=True,
         check=False,
     )
     # A run prints its JSON whether or not it passes, so no output means a refused flag.
-    if not trial.stdout:
-        raise Failure(f"--plant: {trial.stderr.partition(os.linesep)[0]}")
+    if not simulation.stdout:
+        raise Failure(f"--plant: {simulation.stderr.partition(os.linesep)[0]}")
 
 
 def _create_run(args: argparse.Namespace) -> Journal:
     if args.plant:
         _require_known_planted_bug(args.plant)
 
-    if FOLDER.exists():
-        previous = FOLDER.with_suffix(".previous")
+    if RUN_FOLDER.exists():
+        previous = RUN_FOLDER.with_suffix(".previous")
         shutil.rmtree(previous, ignore_errors=True)
-        FOLDER.rename(previous)
-    FOLDER.mkdir()
+        RUN_FOLDER.rename(previous)
+    RUN_FOLDER.mkdir()
 
     seed = secrets.randbits(31) if args.seed is None else args.seed
     names = args.sections or [section.name for section in SECTIONS]
     records = {name: SectionRecord() for name in names}
     return Journal(
-        _hash_code_under_test(), seed, args.plant, args.budget or BUDGET_SECONDS, records
+        _hash_code_under_test(), seed, args.plant, args.budget or DEFAULT_BUDGET_SECONDS, records
     )
 
 
 def _hash_code_under_test() -> str:
     """A hash of the programs under test and, in a git checkout, of all tracked files."""
     digest = hashlib.sha256()
-    for program in [os.environ.get("QUORATE_BINARY") or TARGET / "ci/quorate", SIMULATION]:
+    for program in [
+        os.environ.get("QUORATE_BINARY") or TARGET_DIR / "ci/quorate",
+        SIMULATION_BINARY,
+    ]:
         with open(shutil.which(program) or program, "rb") as file:
             while block := file.read(1 << 20):
                 digest.update(block)
@@ -168,11 +172,11 @@ def _hash_code_under_test() -> str:
 
 
 def _parse_arguments() -> argparse.Namespace:
-    listed = "".join(f"\n  {section.name:15} {section.description}" for section in SECTIONS)
+    section_help = "".join(f"\n  {section.name:15} {section.description}" for section in SECTIONS)
     parser = argparse.ArgumentParser(
         prog="scripts/test nightly",
         description=DESCRIPTION,
-        epilog=f"sections:{listed}",
+        epilog=f"sections:{section_help}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
 
@@ -210,14 +214,16 @@ def _parse_arguments() -> argparse.Namespace:
 
 
 def parse_budget(text: str) -> int:
-    """Returns seconds."""
+    """Converts a duration such as "1h30m" to seconds."""
     compact = text.replace(" ", "").lower().replace("min", "m")
     if not re.fullmatch(r"([0-9]{1,6}[hms]){1,3}", compact):
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a time with units, such as 90s, 20m or 1h30m"
         )
 
-    seconds = sum(int(number) * UNITS[unit] for number, unit in re.findall(r"(\d+)(\w)", compact))
+    seconds = sum(
+        int(number) * SECONDS_BY_UNIT[unit] for number, unit in re.findall(r"(\d+)(\w)", compact)
+    )
     if not 1 <= seconds <= BUDGET_SECONDS_MAX:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not between 1s and {BUDGET_SECONDS_MAX // 3600}h"

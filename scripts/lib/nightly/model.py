@@ -20,8 +20,8 @@ class Step:
     name: str
     command: Sequence[str | Path]
     env: Mapping[str, str] = field(default_factory=dict)
-    # How many of the section's units the step runs. With `None`, the command prints a line that
-    # begins with "N UNIT, M failed".
+    # The amount of work in the step, in `Section.unit`. If it is None, the command must print it in
+    # a line such as "12 seeds, 1 failed".
     amount: int | None = 1
 
 
@@ -47,7 +47,7 @@ class Section:
     name: str
     description: str
     # The section's share of the default budget.
-    minutes: int
+    budget_minutes: int
     # What the section counts in the table, such as "tests" or "seeds".
     unit: str
     # Returns a list if the section has a fixed amount of work, and otherwise an endless iterator.
@@ -60,6 +60,7 @@ class Section:
 @dataclass(frozen=True)
 class StepResult:
     step: str
+    # The amount of work done, in `Section.unit`.
     amount: int
     seconds: float
     # Empty if the step has passed.

@@ -22,7 +22,7 @@ def verdict(journal: Journal) -> Verdict:
 
 def table(journal: Journal, sections: list[Section]) -> str:
     rows = [["section", "ran", "time", "result"]]
-    rows += [_row(section, journal.sections[section.name]) for section in sections]
+    rows += [_table_row(section, journal.sections[section.name]) for section in sections]
 
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, ["-" * width for width in widths])
@@ -40,34 +40,34 @@ def failures(journal: Journal) -> str:
 def conclusion(journal: Journal) -> str:
     seconds = sum(record.seconds for record in journal.sections.values())
     budget = format_duration(journal.budget_seconds)
-    run = f"seed {journal.seed}, {format_duration(seconds)} of a budget of {budget}"
+    run_description = f"seed {journal.seed}, {format_duration(seconds)} of a budget of {budget}"
     if journal.plant:
-        run += f", with the mistake {journal.plant}"
+        run_description += f", with the mistake {journal.plant}"
 
     failed = [name for name, record in journal.sections.items() if record.failures]
     if failed:
-        return f"FAILED: {', '.join(failed)} ({run})"
+        return f"FAILED: {', '.join(failed)} ({run_description})"
     if journal.plant:
-        return f"UNDECIDED: no section has found the mistake ({run})"
+        return f"UNDECIDED: no section has found the mistake ({run_description})"
     if verdict(journal) == Verdict.UNDECIDED:
         return (
-            f"UNDECIDED: not every section has run ({run}). "
+            f"UNDECIDED: not every section has run ({run_description}). "
             "Continue with --resume, and a larger --budget if it is used up."
         )
-    return f"PASSED: nightly ({run})"
+    return f"PASSED: nightly ({run_description})"
 
 
 def format_duration(seconds: float) -> str:
-    minutes, rest = divmod(round(seconds), 60)
-    return f"{minutes} min {rest:02} s"
+    minutes, remaining_seconds = divmod(round(seconds), 60)
+    return f"{minutes} min {remaining_seconds:02} s"
 
 
-def _row(section: Section, record: SectionRecord) -> list[str]:
-    ran = f"{record.amount} of {record.total}" if record.total else str(record.amount)
+def _table_row(section: Section, record: SectionRecord) -> list[str]:
+    progress = f"{record.amount} of {record.total}" if record.total else str(record.amount)
     result = "passed" if record.results else "NOT RUN"
     return [
         section.name,
-        f"{ran} {section.unit}",
+        f"{progress} {section.unit}",
         format_duration(record.seconds),
         "FAILED" if record.failures else result,
     ]

@@ -14,24 +14,27 @@ from pathlib import Path
 from .journal import Journal
 from .model import Section, SectionContext, Step, StepResult
 
-PREPARATION = "preparation"
+PREPARATION_STEP = "preparation"
 
 
 @dataclass(frozen=True)
 class Schedule:
     journal: Journal
     folder: Path
-    # If true, sections with a fixed list of steps ignore the budget, and every other section runs
-    # at least one step.
-    is_complete: bool
-    execute: Callable[[SectionContext, Step], StepResult]
-    save: Callable[[], None]
+    # Set by --complete: sections with a fixed list of steps ignore the budget, and every other
+    # section runs at least one step.
+    finishes_fixed_lists: bool
+    execute_step: Callable[[SectionContext, Step], StepResult]
+    save_journal: Callable[[], None]
 
     def run(self, sections: Sequence[Section]) -> None:
         for index, section in enumerate(sections):
-            used = sum(self.journal.sections[earlier.name].seconds for earlier in sections[:index])
-            minutes = sum(later.minutes for later in sections[index:])
-            share_seconds = (self.journal.budget_seconds - used) * section.minutes / minutes
+            used_seconds = sum(
+                self.journal.sections[earlier.name].seconds for earlier in sections[:index]
+            )
+            remaining_weight = sum(later.budget_minutes for later in sections[index:])
+            remaining_seconds = self.journal.budget_seconds - used_seconds
+            share_seconds = remaining_seconds * section.budget_minutes / remaining_weight
             self._run_section(section, share_seconds)
 
     def _run_section(self, section: Section, share_seconds: float) -> None:
@@ -44,53 +47,57 @@ class Schedule:
             lambda: share_seconds - record.seconds,
         )
         steps = section.steps(context)
-        if isinstance(steps, list):
+        # A section returns either a fixed list of steps or an endless iterator.
+        has_fixed_steps = isinstance(steps, list)
+        if has_fixed_steps:
             record.total = sum(step.amount or 0 for step in steps) or None
 
-        done = {result.step for result in record.results}
+        finished_steps = {result.step for result in record.results}
         is_prepared = False
         for step in steps:
-            if step.name in done:
+            if step.name in finished_steps:
                 continue
-            if not self._may_start(context, isinstance(steps, list)):
+            if not self._may_start(context, has_fixed_steps):
                 break
             if not is_prepared and not self._prepare(section, context):
                 break
             is_prepared = True
 
-            result = self.execute(context, step)
+            result = self.execute_step(context, step)
             record.results.append(result)
-            self.save()
+            self.save_journal()
 
             # A command that cannot run fails at once, and an endless section would repeat it
             # thousands of times.
-            if result.failures and not result.amount and not isinstance(steps, list):
+            if result.failures and not result.amount and not has_fixed_steps:
                 break
 
-    def _may_start(self, context: SectionContext, is_list: bool) -> bool:
-        is_first = not self.journal.sections[context.section].results
-        if self.is_complete and (is_list or is_first):
+    def _may_start(self, context: SectionContext, has_fixed_steps: bool) -> bool:
+        is_first_step = not self.journal.sections[context.section].results
+        if self.finishes_fixed_lists and (has_fixed_steps or is_first_step):
             return True
 
-        used = sum(record.seconds for record in self.journal.sections.values())
-        # In a complete run, the fixed lists may have exceeded the whole budget, so only the
+        used_seconds = sum(record.seconds for record in self.journal.sections.values())
+        # With --complete, the fixed lists may have exceeded the whole budget, so only the
         # section's own share counts.
-        has_budget = self.is_complete or used < self.journal.budget_seconds
+        has_budget = self.finishes_fixed_lists or used_seconds < self.journal.budget_seconds
         return has_budget and context.seconds_left() > 0
 
     def _prepare(self, section: Section, context: SectionContext) -> bool:
         """Runs the section's preparation, and returns whether it succeeded.
 
-        A failure is recorded, but a resumed run tries again: the preparation is no test, and may
-        only have lacked the network.
+        A failure is recorded, but a resumed run tries again: the preparation is not a test, and may
+        have failed only because the network was down.
         """
         if not section.preparation:
             return True
 
         record = self.journal.sections[section.name]
-        failures = self.execute(context, Step(PREPARATION, section.preparation)).failures
-        record.results = [result for result in record.results if result.step != PREPARATION]
+        failures = self.execute_step(context, Step(PREPARATION_STEP, section.preparation)).failures
+        record.results = [result for result in record.results if result.step != PREPARATION_STEP]
         if failures:
-            record.results.append(StepResult(PREPARATION, 0, 0, failures))
-        self.save()
+            record.results.append(
+                StepResult(PREPARATION_STEP, amount=0, seconds=0, failures=failures)
+            )
+        self.save_journal()
         return not failures

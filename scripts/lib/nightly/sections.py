@@ -26,9 +26,9 @@ from runbooks.catalog import NOT_PROVOKED
 
 from .model import Section, SectionContext, Step
 
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-SIMULATION = TARGET / "ci/quorate-sim"
-NEXTEST = ["--cargo-profile", "ci", "--workspace", "--locked", "--tests"]
+TARGET_DIR = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+SIMULATION_BINARY = TARGET_DIR / "ci/quorate-sim"
+NEXTEST_FLAGS = ["--cargo-profile", "ci", "--workspace", "--locked", "--tests"]
 CORES = os.cpu_count() or 1
 # Steps that take a time limit get at most this, so that an interruption loses little work.
 STEP_SECONDS_MAX = 300
@@ -37,7 +37,7 @@ TESTS_PER_STEP = 8
 EARLIER_BINARY = (
     f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
 )
-BUILD_EARLIER = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
+BUILD_EARLIER_RELEASE = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
 
@@ -69,38 +69,49 @@ def _out_flag(context: SectionContext, step: str) -> list[str | Path]:
     return ["--out", folder / str(attempt)]
 
 
-def _time_limit(context: SectionContext) -> str:
+def _time_limit_seconds(context: SectionContext) -> str:
     return str(max(1, min(STEP_SECONDS_MAX, round(context.seconds_left()))))
 
 
 def _runner_flags(section: str) -> list[str]:
+    """Runs test binaries through scripts/test-runner, which selects the tests of `section`."""
     return ["--config", f"target.'cfg(unix)'.runner = ['scripts/test-runner', '{section}']"]
 
 
 def _nextest_command(filterset: str, *options: str) -> list[str]:
-    return ["cargo", "nextest", "run", *NEXTEST, "--color", "never", "-E", filterset, *options]
+    return [
+        "cargo",
+        "nextest",
+        "run",
+        *NEXTEST_FLAGS,
+        "--color",
+        "never",
+        "-E",
+        filterset,
+        *options,
+    ]
 
 
 def split_into_batches(tests: list[str]) -> list[list[str]]:
     """Divides tests into steps.
 
-    A test in containers gets a step of its own, because its cluster would starve beside other tests
-    (tests/sections.txt).
+    A test in containers gets a step of its own, because its cluster would get too little CPU time
+    next to other tests.
     """
     batches: list[list[str]] = []
-    shared: list[str] = []
+    current_batch: list[str] = []
     for test in tests:
         if "test(=containers::" in test:
             batches.append([test])
-        elif 0 < len(shared) < TESTS_PER_STEP:
-            shared.append(test)
+        elif 0 < len(current_batch) < TESTS_PER_STEP:
+            current_batch.append(test)
         else:
-            shared = [test]
-            batches.append(shared)
+            current_batch = [test]
+            batches.append(current_batch)
     return batches
 
 
-def _listed_tests(section: str) -> Callable[[SectionContext], list[Step]]:
+def _steps_from_sections_txt(section: str) -> Callable[[SectionContext], list[Step]]:
     """The tests that tests/sections.txt assigns to a section."""
 
     def steps(context: SectionContext) -> list[Step]:
@@ -108,7 +119,7 @@ def _listed_tests(section: str) -> Callable[[SectionContext], list[Step]]:
             "cargo",
             "nextest",
             "list",
-            *NEXTEST,
+            *NEXTEST_FLAGS,
             *_runner_flags(section),
             "--message-format",
             "json",
@@ -134,7 +145,7 @@ def _listed_tests(section: str) -> Callable[[SectionContext], list[Step]]:
     return steps
 
 
-def _larger_tests(context: SectionContext) -> list[Step]:
+def _larger_test_steps(context: SectionContext) -> list[Step]:
     seed = str(context.seed("tests"))
     tests = {
         "archive": ("package(kv-archive) & binary(simulation)", {"QUORATE_ARCHIVE_SEEDS": "100"}),
@@ -167,7 +178,7 @@ def _larger_tests(context: SectionContext) -> list[Step]:
     return [steps[name] for name in _shuffled(context, steps)]
 
 
-def _open_plans(context: SectionContext) -> list[Step]:
+def _unfixed_plan_steps(context: SectionContext) -> list[Step]:
     """Replays the plans of the simulation that have failed, and are not fixed yet.
 
     If there are none, it replays a folder without plans, so that the section counts as run.
@@ -175,10 +186,10 @@ def _open_plans(context: SectionContext) -> list[Step]:
     folder = ROOT / "tests/sim/regressions/open"
     if not any(folder.glob("*.json")):
         folder = context.folder
-    return [Step("replay", [SIMULATION, "replay", folder], amount=None)]
+    return [Step("replay", [SIMULATION_BINARY, "replay", folder], amount=None)]
 
 
-def _outages(context: SectionContext) -> list[Step]:
+def _outage_steps(context: SectionContext) -> list[Step]:
     return [
         Step(
             name,
@@ -189,8 +200,8 @@ def _outages(context: SectionContext) -> list[Step]:
     ]
 
 
-def _clients(context: SectionContext) -> list[Step]:
-    """A step runs one outage in all setups."""
+def _client_survival_steps(context: SectionContext) -> list[Step]:
+    """Each step tests the client libraries in one outage, with and without a proxy and TLS."""
     return [
         Step(
             name,
@@ -201,7 +212,7 @@ def _clients(context: SectionContext) -> list[Step]:
     ]
 
 
-def _failover(context: SectionContext) -> list[Step]:
+def _failover_steps(context: SectionContext) -> list[Step]:
     names = [f"{drill}.{source}" for drill in DRILLS for source in SOURCES]
 
     steps = []
@@ -214,7 +225,7 @@ def _failover(context: SectionContext) -> list[Step]:
     return steps
 
 
-def _runbooks(context: SectionContext) -> list[Step]:
+def _runbook_steps(context: SectionContext) -> list[Step]:
     names = (runbook.name for runbook in book.read() if runbook.heading not in NOT_PROVOKED)
     return [
         Step(
@@ -226,7 +237,7 @@ def _runbooks(context: SectionContext) -> list[Step]:
     ]
 
 
-def _kubernetes(context: SectionContext) -> list[Step]:
+def _kubernetes_steps(context: SectionContext) -> list[Step]:
     runs = {
         "short": ["--short"],
         "quorate": ["--stores", "quorate"],
@@ -238,7 +249,7 @@ def _kubernetes(context: SectionContext) -> list[Step]:
     ]
 
 
-def _chart(context: SectionContext) -> list[Step]:
+def _helm_chart_steps(context: SectionContext) -> list[Step]:
     return [
         Step(
             name, ["bash", "-c", f"AGAINST_BINARY={EARLIER_BINARY} exec scripts/chart-trial {name}"]
@@ -247,19 +258,19 @@ def _chart(context: SectionContext) -> list[Step]:
     ]
 
 
-def _arm64(_context: SectionContext) -> list[Step]:
+def _arm64_steps(_context: SectionContext) -> list[Step]:
     return [
         Step(name, ["scripts/lib/nightly/arm64", name])
         for name in ["demo", "formats", "log", "store"]
     ]
 
 
-def _macos(_context: SectionContext) -> list[Step]:
+def _macos_steps(_context: SectionContext) -> list[Step]:
     """The same command prepares the section, so that compiling is outside the budget."""
     return [Step("check", CHECK_MACOS)]
 
 
-def _fuzzing(context: SectionContext) -> list[Step]:
+def _fuzzing_steps(context: SectionContext) -> list[Step]:
     corpus = ROOT / "tests/fuzzing/fuzz/corpus"
     targets = _shuffled(context, (path.name for path in corpus.iterdir()))
 
@@ -275,13 +286,13 @@ def _fuzzing(context: SectionContext) -> list[Step]:
     ]
 
 
-def _properties(context: SectionContext) -> Iterator[Step]:
+def _property_test_steps(context: SectionContext) -> Iterator[Step]:
     for index in count():
         variables = {"PROPTEST_RNG_SEED": str(context.seed(index)), "TEST_PROFILE": "ci"}
         yield Step(str(index), ["scripts/test", "quick", "slow"], variables)
 
 
-def _etcd(context: SectionContext) -> Iterator[Step]:
+def _etcd_comparison_steps(context: SectionContext) -> Iterator[Step]:
     sequences = 100
     for index in count():
         variables = {"QUORATE_SEED": str(context.seed(index)), "QUORATE_SEQUENCES": str(sequences)}
@@ -292,11 +303,11 @@ def _etcd(context: SectionContext) -> Iterator[Step]:
             str(index),
             ["bash", "-c", 'ETCD=${ETCD:-$(scripts/oracle 3.5)/etcd} exec "$@"', "bash", *test],
             variables,
-            sequences,
+            amount=sequences,
         )
 
 
-def _upgrade(context: SectionContext) -> Iterator[Step]:
+def _upgrade_steps(context: SectionContext) -> Iterator[Step]:
     for index in count():
         options = ["--seed", str(context.seed(index)), *_out_flag(context, str(index))]
         script = f'exec scripts/chaos/run upgrade --binary {EARLIER_BINARY} "$@"'
@@ -307,8 +318,8 @@ def _upgrade(context: SectionContext) -> Iterator[Step]:
         )
 
 
-def _chaos(context: SectionContext) -> Iterator[Step]:
-    # An odd number, so that each runs with both numbers of worker threads in turn.
+def _chaos_steps(context: SectionContext) -> Iterator[Step]:
+    # The number of runs is odd, so that each alternates between both worker thread settings.
     runs = [
         ["soak", "--seconds", "45"],
         ["lose-cluster"],
@@ -324,7 +335,7 @@ def _chaos(context: SectionContext) -> Iterator[Step]:
         )
 
 
-def _frontend(context: SectionContext) -> list[Step]:
+def _frontend_fault_steps(context: SectionContext) -> list[Step]:
     faults = [
         "kill-webapp",
         "pause-webapp",
@@ -343,7 +354,7 @@ def _frontend(context: SectionContext) -> list[Step]:
     return steps
 
 
-def _power_cuts(context: SectionContext) -> Iterator[Step]:
+def _power_cut_steps(context: SectionContext) -> Iterator[Step]:
     cuts = 9
     for index in count():
         seed = str(context.seed(index))
@@ -352,19 +363,19 @@ def _power_cuts(context: SectionContext) -> Iterator[Step]:
             str(index),
             ["scripts/chaos/power-cut", *options],
             _worker_threads_env(context, index),
-            cuts,
+            amount=cuts,
         )
 
 
-def _disk(context: SectionContext) -> Iterator[Step]:
-    """Each step sweeps one size of cluster.
+def _disk_fault_steps(context: SectionContext) -> Iterator[Step]:
+    """Each step runs the cases of the disk fault test for one cluster size.
 
     A step gets up to half an hour, because each new step starts again with the first cases.
     """
     for index in count():
-        size = [1, 3][index % 2]
-        # The single node gets half of the time that is left, and the three nodes the rest.
-        seconds = min(1800, context.seconds_left() / (2 - index % 2))
+        # A single node gets half of the remaining time, and then three nodes get the rest.
+        size, share = (1, 0.5) if index % 2 == 0 else (3, 1.0)
+        seconds = min(1800, context.seconds_left() * share)
         settings = {
             "SEED": context.seed(index),
             "GROUPS": f"^{size}/",
@@ -385,21 +396,44 @@ def _disk(context: SectionContext) -> Iterator[Step]:
         )
 
 
-def _simulation(name: str, description: str, minutes: int, *mode: str) -> Section:
-    """A section that runs the simulation with ever new seeds, and with the flags in `mode`."""
+def _simulation_section(
+    name: str, description: str, budget_minutes: int, mode_flags: list[str]
+) -> Section:
+    """A section that keeps running the simulation with new seeds."""
 
     def steps(context: SectionContext) -> Iterator[Step]:
-        plant = ["--plant", context.plant] if context.plant else []
+        plant_flags = ["--plant", context.plant] if context.plant else []
         for index in count():
             seed = str(context.seed(index))
-            options = ["--from", seed, "--budget", _time_limit(context), "--jobs", str(CORES)]
+            options = [
+                "--from",
+                seed,
+                "--budget",
+                _time_limit_seconds(context),
+                "--jobs",
+                str(CORES),
+            ]
             yield Step(
                 str(index),
-                [SIMULATION, "simulate", *mode, *options, *plant, "--keep", context.folder],
+                [
+                    SIMULATION_BINARY,
+                    "simulate",
+                    *mode_flags,
+                    *options,
+                    *plant_flags,
+                    "--keep",
+                    context.folder,
+                ],
                 amount=None,
             )
 
-    return Section(name, f"new seeds of the simulation: {description}", minutes, "seeds", steps)
+    return Section(
+        name,
+        f"new seeds of the simulation: {description}",
+        budget_minutes=budget_minutes,
+        unit="seeds",
+        steps=steps,
+    )
 
 
 # Without cargo-fuzz, scripts/fuzz runs the same checks as property tests, and the table must not
@@ -413,94 +447,172 @@ SECTIONS = [
     Section(
         "tests",
         "the tests that tests/sections.txt leaves to this run",
-        11,
-        "tests",
-        _listed_tests("nightly"),
+        budget_minutes=11,
+        unit="tests",
+        steps=_steps_from_sections_txt("nightly"),
     ),
     Section(
-        "planted", "the tests must find each planted mistake", 4, "tests", _listed_tests("planted")
+        "planted",
+        "the tests must find each planted mistake",
+        budget_minutes=4,
+        unit="tests",
+        steps=_steps_from_sections_txt("planted"),
     ),
     Section(
         "open-plans",
         "plans of the simulation that have failed, and are not fixed yet",
-        1,
-        "plans",
-        _open_plans,
+        budget_minutes=1,
+        unit="plans",
+        steps=_unfixed_plan_steps,
     ),
     Section(
-        "larger", "ordinary tests with more cases, or with a later etcd", 6, "tests", _larger_tests
+        "larger",
+        "ordinary tests with more cases, or with a later etcd",
+        budget_minutes=6,
+        unit="tests",
+        steps=_larger_test_steps,
     ),
     Section(
         "outages",
         "partial faults of real links and disks, with limits for each pause",
-        7,
-        "faults",
-        _outages,
+        budget_minutes=7,
+        unit="faults",
+        steps=_outage_steps,
     ),
     Section(
         "clients",
         "uses of six clients that survive an outage on etcd must survive it, in four setups",
-        5,
-        "outages",
-        _clients,
-        INSTALL_CLIENTS,
+        budget_minutes=5,
+        unit="outages",
+        steps=_client_survival_steps,
+        preparation=INSTALL_CLIENTS,
     ),
-    Section("failover", "drills of a primary, a standby and an archive", 6, "drills", _failover),
-    Section("runbooks", "each runbook of the manual", 13, "runbooks", _runbooks),
+    Section(
+        "failover",
+        "drills of a primary, a standby and an archive",
+        budget_minutes=6,
+        unit="drills",
+        steps=_failover_steps,
+    ),
+    Section(
+        "runbooks",
+        "each runbook of the manual",
+        budget_minutes=13,
+        unit="runbooks",
+        steps=_runbook_steps,
+    ),
     Section(
         "arm64",
         "the demo, formats, log and store under qemu-user",
-        6,
-        "parts",
-        _arm64,
-        ["scripts/lib/nightly/arm64", "build"],
+        budget_minutes=6,
+        unit="parts",
+        steps=_arm64_steps,
+        preparation=["scripts/lib/nightly/arm64", "build"],
     ),
     Section(
         "macos",
         "`cargo check` for macOS, with the oldest supported Rust",
-        1,
-        "checks",
-        _macos,
-        CHECK_MACOS,
+        budget_minutes=1,
+        unit="checks",
+        steps=_macos_steps,
+        preparation=CHECK_MACOS,
     ),
-    Section("fuzzing", "each decoder", 4, _FUZZING_UNIT, _fuzzing, ["scripts/fuzz", "--build"]),
+    Section(
+        "fuzzing",
+        "each decoder",
+        budget_minutes=4,
+        unit=_FUZZING_UNIT,
+        steps=_fuzzing_steps,
+        preparation=["scripts/fuzz", "--build"],
+    ),
     Section(
         "etcd",
         "new sequences of requests, compared with etcd",
-        2,
-        "sequences",
-        _etcd,
-        ["scripts/oracle", "3.5"],
+        budget_minutes=2,
+        unit="sequences",
+        steps=_etcd_comparison_steps,
+        preparation=["scripts/oracle", "3.5"],
     ),
     Section(
         "upgrade",
         "rolling upgrades from the latest release",
-        2,
-        "upgrades",
-        _upgrade,
-        BUILD_EARLIER,
+        budget_minutes=2,
+        unit="upgrades",
+        steps=_upgrade_steps,
+        preparation=BUILD_EARLIER_RELEASE,
     ),
     Section(
-        "chaos", "random faults on real processes, and the loss of a cluster", 3, "runs", _chaos
+        "chaos",
+        "random faults on real processes, and the loss of a cluster",
+        budget_minutes=3,
+        unit="runs",
+        steps=_chaos_steps,
     ),
-    Section("frontend", "each fault of the balancer and the web apps", 1, "faults", _frontend),
-    Section("power-cuts", "power cuts on ext4", 2, "cuts", _power_cuts),
-    Section("disk", "failed file operations and damaged files", 4, "cases", _disk),
-    _simulation("sim", "random faults", 2, "--seconds", "60"),
-    _simulation("sim-busy", "a busy machine", 2, "--busy", "--seconds", "60"),
-    _simulation("sim-damage", "damaged stores", 2, "--damage", "--seconds", "60"),
-    _simulation("sim-operators", "undo, revert and import", 2, "--operators", "--seconds", "60"),
-    _simulation("sim-quotas", "prefix quotas", 1, "--quotas", "--seconds", "60"),
-    _simulation("sim-outage", "a majority serves while faults last", 2, "--outage"),
-    _simulation("sim-sites", "archive and failover", 2, "--sites"),
-    _simulation("sim-restores", "emptied and restored disks", 2, "--restores"),
-    Section("kubernetes", "Kubernetes' control plane under faults", 9, "runs", _kubernetes),
-    Section("chart", "the scenarios of the Helm chart", 16, "scenarios", _chart, BUILD_EARLIER),
+    Section(
+        "frontend",
+        "each fault of the balancer and the web apps",
+        budget_minutes=1,
+        unit="faults",
+        steps=_frontend_fault_steps,
+    ),
+    Section(
+        "power-cuts", "power cuts on ext4", budget_minutes=2, unit="cuts", steps=_power_cut_steps
+    ),
+    Section(
+        "disk",
+        "failed file operations and damaged files",
+        budget_minutes=4,
+        unit="cases",
+        steps=_disk_fault_steps,
+    ),
+    _simulation_section("sim", "random faults", budget_minutes=2, mode_flags=["--seconds", "60"]),
+    _simulation_section(
+        "sim-busy", "a busy machine", budget_minutes=2, mode_flags=["--busy", "--seconds", "60"]
+    ),
+    _simulation_section(
+        "sim-damage", "damaged stores", budget_minutes=2, mode_flags=["--damage", "--seconds", "60"]
+    ),
+    _simulation_section(
+        "sim-operators",
+        "undo, revert and import",
+        budget_minutes=2,
+        mode_flags=["--operators", "--seconds", "60"],
+    ),
+    _simulation_section(
+        "sim-quotas", "prefix quotas", budget_minutes=1, mode_flags=["--quotas", "--seconds", "60"]
+    ),
+    _simulation_section(
+        "sim-outage",
+        "a majority serves while faults last",
+        budget_minutes=2,
+        mode_flags=["--outage"],
+    ),
+    _simulation_section(
+        "sim-sites", "archive and failover", budget_minutes=2, mode_flags=["--sites"]
+    ),
+    _simulation_section(
+        "sim-restores", "emptied and restored disks", budget_minutes=2, mode_flags=["--restores"]
+    ),
+    Section(
+        "kubernetes",
+        "Kubernetes' control plane under faults",
+        budget_minutes=9,
+        unit="runs",
+        steps=_kubernetes_steps,
+    ),
+    Section(
+        "chart",
+        "the scenarios of the Helm chart",
+        budget_minutes=16,
+        unit="scenarios",
+        steps=_helm_chart_steps,
+        preparation=BUILD_EARLIER_RELEASE,
+    ),
     Section(
         "properties",
         "`scripts/test quick slow` with new seeds for the property tests",
-        2,
-        "runs",
-        _properties,
+        budget_minutes=2,
+        unit="runs",
+        steps=_property_test_steps,
     ),
 ]

@@ -1,4 +1,4 @@
-"""Three members with default timeouts, and what can fail around them."""
+"""Three members with default timeouts, whose DNS and log output can be made to fail."""
 
 import os
 import socket
@@ -6,12 +6,13 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from launcher.network import MEMBERS, PEER_PORT, ROUTER, Network, address
+from launcher.network import MEMBER_COUNT, PEER_PORT, ROUTER_ADDRESS, Network, member_address
 from launcher.node import Flags
 from launcher.processes import Processes, output_of
 from launcher.site import Site
 
 CALL_SECONDS_MAX = 5
+DNS_PORT = 53
 
 
 def host_name(member: int) -> str:
@@ -27,11 +28,11 @@ class NameResolution:
 
     def __init__(self, folder: Path) -> None:
         self._hosts = folder / "hosts"
-        self._server = socket.socket(type=socket.SOCK_DGRAM)
-        self._server.bind((ROUTER, 53))
+        self._silent_name_server = socket.socket(type=socket.SOCK_DGRAM)
+        self._silent_name_server.bind((ROUTER_ADDRESS, DNS_PORT))
         self.repair()
 
-        (folder / "resolv.conf").write_text(f"nameserver {ROUTER}\n")
+        (folder / "resolv.conf").write_text(f"nameserver {ROUTER_ADDRESS}\n")
         for name in ["hosts", "resolv.conf"]:
             output_of(["mount", "--bind", folder / name, f"/etc/{name}"])
 
@@ -40,7 +41,9 @@ class NameResolution:
 
     def repair(self) -> None:
         self._hosts.write_text(
-            "".join(f"{address(member)} {host_name(member)}\n" for member in range(MEMBERS))
+            "".join(
+                f"{member_address(member)} {host_name(member)}\n" for member in range(MEMBER_COUNT)
+            )
         )
 
 
@@ -51,13 +54,13 @@ class LogPipe:
         self.path = log.with_suffix(".pipe")
         os.mkfifo(self.path)
         self._log = log
-        self._is_read = threading.Event()
-        self._is_read.set()
+        self._may_read = threading.Event()
+        self._may_read.set()
         threading.Thread(target=self._copy, daemon=True).start()
 
     def block(self) -> None:
         """Fills the pipe, so that the next line has to wait."""
-        self._is_read.clear()
+        self._may_read.clear()
         pipe = os.open(self.path, os.O_WRONLY | os.O_NONBLOCK)
         with suppress(BlockingIOError):
             while True:
@@ -65,11 +68,11 @@ class LogPipe:
         os.close(pipe)
 
     def repair(self) -> None:
-        self._is_read.set()
+        self._may_read.set()
 
     def _copy(self) -> None:
         with self.path.open("rb", buffering=0) as pipe, self._log.open("ab", buffering=0) as log:
-            while self._is_read.wait() and (lines := pipe.read(1 << 16)):
+            while self._may_read.wait() and (lines := pipe.read(1 << 16)):
                 # Leaves out the newlines with which `block` has filled the pipe.
                 log.write(lines.lstrip(b"\n"))
 
@@ -80,26 +83,32 @@ class Cluster(Site):
     call_seconds_max = CALL_SECONDS_MAX
 
     def __init__(
-        self, processes: Processes, command: list[str], network: Network, names: NameResolution
+        self,
+        processes: Processes,
+        command: list[str],
+        network: Network,
+        name_resolution: NameResolution,
     ) -> None:
-        super().__init__(processes, command, [f"n{member}" for member in range(MEMBERS)], network)
+        super().__init__(
+            processes, command, [f"n{member}" for member in range(MEMBER_COUNT)], network
+        )
         self.own_flags = {
             node: {"initial-advertise-peer-urls": _peer_url(member)}
             for member, node in enumerate(self.nodes)
         }
-        self.name_resolution = names
+        self.name_resolution = name_resolution
         self.pipes: list[LogPipe] = []
 
-    def give_log_pipes(self) -> None:
-        """Before the start: each member logs in detail, to a pipe."""
+    def attach_log_pipes(self) -> None:
+        """Makes each member write a debug log to a pipe. Call it before the members start."""
         self.flags["log-level"] = "debug"
         for node in self.nodes:
             self.pipes.append(LogPipe(node.process.log))
             self.wrappers[node] += ["sh", "-c", 'exec "$@" 2>"$0"', str(self.pipes[-1].path)]
 
     def enable_join(self) -> None:
-        """Before the start: Quorate's --join instead of a static list."""
-        self._joins = True
+        """Uses Quorate's --join instead of --initial-cluster. Call it before the members start."""
+        self._uses_join_flag = True
 
     def repair(self) -> None:
         super().repair()
@@ -108,10 +117,13 @@ class Cluster(Site):
             pipe.repair()
 
     def _bootstrap_flags(self) -> Flags:
-        if self._joins:
-            return {"join": ",".join(map(_peer_url, range(MEMBERS))), "bootstrap-expect": MEMBERS}
+        if self._uses_join_flag:
+            return {
+                "join": ",".join(map(_peer_url, range(MEMBER_COUNT))),
+                "bootstrap-expect": MEMBER_COUNT,
+            }
 
-        members = [f"n{member}={_peer_url(member)}" for member in range(MEMBERS)]
+        members = [f"n{member}={_peer_url(member)}" for member in range(MEMBER_COUNT)]
         return {"initial-cluster": ",".join(members)}
 
 

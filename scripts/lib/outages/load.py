@@ -1,7 +1,7 @@
 """A writer, a reader, a watch and a lease on every member, and the history of what they saw.
 
-Requests go out at a fixed rate, whether or not earlier ones were answered, so that a pause is the
-store's and not the client's timeout.
+Requests go out at a fixed rate, whether or not earlier ones were answered, so that a measured
+pause reflects the store and not the client's timeout.
 """
 
 import http.client
@@ -14,14 +14,14 @@ from functools import partial
 from itertools import count
 
 from launcher.client import CONNECTION_ERRORS
-from launcher.history import History, Json, key_value, revision_of, successful_message
+from launcher.history import History, Json, decode_key_value, revision_of, successful_message
 from launcher.load import Workers
 from launcher.node import Node
 from launcher.processes import Failure
 
 PERIOD_SECONDS = 0.1
 PREFIX = "outage/"
-# More than one packet.
+# Large enough that a write needs more than one packet.
 VALUE_BYTES = 3000
 LARGE_VALUE_BYTES = 1_000_000
 LARGE_PERIOD_SECONDS = 4
@@ -46,30 +46,32 @@ class Load(Workers):
         self.history = History(PREFIX)
         self._nodes = nodes
         # Requests overlap, so each counts as a client of its own.
-        self._clients = count()
-        self._sockets: list[socket.socket] = []
+        self._client_ids = count()
+        self._watch_sockets: list[socket.socket] = []
 
-    def start(self, writes_large_values: bool, renews_anywhere: bool) -> None:
-        """With `renews_anywhere`, each lease is renewed through all members, not only its own."""
+    def start(self, writes_large_values: bool, renews_via_all_members: bool) -> None:
+        """Unless `renews_via_all_members`, each lease is renewed only where it was granted."""
         members = range(len(self._nodes))
         for member in members:
             self._start_watch(member)
-            grant = {"lease_grant": {"lease": member + 1, "ttl_s": TTL_SECONDS}}
-            body = {"ID": member + 1, "TTL": TTL_SECONDS}
+            grant = {"lease_grant": {"lease": _lease_id(member), "ttl_s": TTL_SECONDS}}
+            body = {"ID": _lease_id(member), "TTL": TTL_SECONDS}
             if not self._call_lease(member, grant, "lease/grant", body):
                 raise Failure(f"{self._nodes[member].name} grants no lease")
 
         for member in members:
             self.repeat_at_rate(PERIOD_SECONDS, partial(self._write, member))
             self.repeat_at_rate(PERIOD_SECONDS, partial(self._read, member))
-            for through in members if renews_anywhere else [member]:
-                self.repeat_at_rate(TTL_SECONDS / 3, partial(self._renew, member, through))
+            for via_member in members if renews_via_all_members else [member]:
+                self.repeat_at_rate(TTL_SECONDS / 3, partial(self._renew, member, via_member))
         if writes_large_values:
-            self.repeat_at_rate(LARGE_PERIOD_SECONDS, partial(self._write, 0, LARGE_VALUE_BYTES))
+            self.repeat_at_rate(
+                LARGE_PERIOD_SECONDS, partial(self._write, member=0, size=LARGE_VALUE_BYTES)
+            )
 
     def stop(self) -> None:
         self.stopping.set()
-        for connection in self._sockets:
+        for connection in self._watch_sockets:
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
         super().stop()
@@ -79,11 +81,11 @@ class Load(Workers):
 
         The read shows the checkers which of the writes without a response were executed.
         """
-        response = self.history.read_all(next(self._clients), self._nodes[member])
+        response = self.history.read_all(next(self._client_ids), self._nodes[member])
         return successful_message(response) is not None
 
     def _write(self, member: int, size: int = VALUE_BYTES) -> None:
-        client = next(self._clients)
+        client = next(self._client_ids)
         node = self._nodes[member]
         # Large values are not read back, so that all reads stay small.
         is_read_back = size == VALUE_BYTES
@@ -92,40 +94,43 @@ class Load(Workers):
             self.observations[member].writes.append(time.monotonic())
 
     def _read(self, member: int) -> None:
-        if successful_message(self.history.read_last(next(self._clients), self._nodes[member])):
+        if successful_message(self.history.read_last(next(self._client_ids), self._nodes[member])):
             self.observations[member].reads.append(time.monotonic())
 
-    def _renew(self, member: int, through: int) -> None:
-        request = {"lease_keep_alive": {"lease": member + 1}}
-        if answer := self._call_lease(through, request, "lease/keepalive", {"ID": member + 1}):
+    def _renew(self, member: int, via_member: int) -> None:
+        request = {"lease_keep_alive": {"lease": _lease_id(member)}}
+        if answer := self._call_lease(
+            via_member, request, "lease/keepalive", {"ID": _lease_id(member)}
+        ):
             self.observations[member].has_lost_lease |= int(answer.get("TTL", 0)) <= 0
 
     def _call_lease(self, member: int, request: Json, method: str, body: Json) -> Json | None:
-        client = next(self._clients)
-        response = self.history.ask(
+        """Sends `body`, and records the call as `request`, which is in the checkers' format."""
+        client = next(self._client_ids)
+        response = self.history.call_and_record(
             client, self._nodes[member], request, method, body, _lease_reply
         )
         return successful_message(response)
 
     def _start_watch(self, member: int) -> None:
         node = self._nodes[member]
-        started = self.history.now()
+        started_ns = self.history.now()
         connection = http.client.HTTPConnection(node.host, node.client_port)
         # Like Kubernetes and etcdctl, asks the member to end the watch when it has no leader.
         headers = {"Grpc-Metadata-Hasleader": "true"}
         connection.request(
             "POST", "/v3/watch", json.dumps({"create_request": self.history.all_keys}), headers
         )
-        self._sockets.append(connection.sock)
+        self._watch_sockets.append(connection.sock)
 
         stream = connection.getresponse()
         created = json.loads(stream.readline()).get("result")
         if not created:
             raise Failure(f"{node.name} starts no watch")
-        self.spawn(partial(self._record_watch, member, stream, started, revision_of(created)))
+        self.spawn(partial(self._record_watch, member, stream, started_ns, revision_of(created)))
 
     def _record_watch(
-        self, member: int, stream: http.client.HTTPResponse, started: int, revision: int
+        self, member: int, stream: http.client.HTTPResponse, started_ns: int, revision: int
     ) -> None:
         responses = []
         with suppress(*CONNECTION_ERRORS):
@@ -135,7 +140,8 @@ class Load(Workers):
                     break
 
                 events = [
-                    {"put": {"kv": key_value(event["kv"])}} for event in answer.get("events", [])
+                    {"put": {"kv": decode_key_value(event["kv"])}}
+                    for event in answer.get("events", [])
                 ]
                 if events:
                     self.observations[member].last_event = time.monotonic()
@@ -151,12 +157,17 @@ class Load(Workers):
         request = {"watch": {"watch": member, "keys": {"prefix": PREFIX}}}
         reply = {"watch": {"responses": responses, "end": {"broken": "the stream has ended"}}}
         self.history.record(
-            next(self._clients),
+            next(self._client_ids),
             self._nodes[member],
-            started,
+            started_ns,
             request,
             {"ok": {"revision": revision, "reply": reply}},
         )
+
+
+def _lease_id(member: int) -> int:
+    """Starts at 1, because the ID 0 asks the server to choose one."""
+    return member + 1
 
 
 def _lease_reply(answer: Json) -> Json:

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from launcher import arguments, binaries, namespaces
-from launcher.network import MEMBERS, Network
+from launcher.network import MEMBER_COUNT, Network
 from launcher.processes import (
     Failure,
     log_progress,
@@ -43,8 +43,8 @@ class Testbed:
 
     quorate: Path
     network: Network
-    names: NameResolution
-    seconds: float
+    name_resolution: NameResolution
+    fault_seconds: float
     # False with --untimed: any pause then passes if it ends before the fault does.
     is_timed: bool
     out: Path
@@ -95,9 +95,7 @@ def main(description: str) -> int:
         parser.error("--seconds must be from 10 to 600")
     if not 1 <= args.jobs <= JOBS_MAX:
         parser.error(f"--jobs must be from 1 to {JOBS_MAX}")
-    return run_to_verdict(
-        partial(_replay_faults if args.clients is None else _compare_clients, args)
-    )
+    return run_to_verdict(partial(_run_faults if args.clients is None else _compare_clients, args))
 
 
 def _add_client_flags(parser: argparse.ArgumentParser) -> None:
@@ -128,12 +126,12 @@ def _add_client_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def _find_programs(needs_etcd: bool, clients: list[str]) -> dict[str, Path]:
-    found = {"QUORATE_BINARY": binaries.quorate_for_chaos()}
+    program_paths = {"QUORATE_BINARY": binaries.quorate_for_chaos()}
     if needs_etcd:
-        found["ETCD"] = binaries.etcd()
+        program_paths["ETCD"] = binaries.etcd()
     if clients:
-        found[CLIENTS_DIR_VARIABLE] = programs.install(clients)
-    return found
+        program_paths[CLIENTS_DIR_VARIABLE] = programs.install(clients)
+    return program_paths
 
 
 def _enter_namespaces(report: Report, needs_etcd: bool, clients: list[str]) -> None:
@@ -155,19 +153,19 @@ def _compare_clients(args: argparse.Namespace, report: Report) -> None:
         args.setups,
         outages,
         clients,
-        not args.untimed,
-        Path(os.environ[CLIENTS_DIR_VARIABLE]),
-        report.create_folder(args.out, "outages"),
+        is_timed=not args.untimed,
+        clients_dir=Path(os.environ[CLIENTS_DIR_VARIABLE]),
+        out=report.create_folder(args.out, "outages"),
     )
     if args.reuse_etcd:
         matrix.reuse_etcd_results(args.reuse_etcd)
 
     with temporary_processes("outages") as processes:
         matrix.run(processes, args.jobs)
-    matrix.judge()
+    matrix.print_and_check_results()
 
 
-def _replay_faults(args: argparse.Namespace, report: Report) -> None:
+def _run_faults(args: argparse.Namespace, report: Report) -> None:
     _enter_namespaces(report, needs_etcd=args.etcd, clients=[])
     out = report.create_folder(args.out, "outages")
 
@@ -178,8 +176,8 @@ def _replay_faults(args: argparse.Namespace, report: Report) -> None:
             network,
             NameResolution(processes.folder),
             args.seconds,
-            not args.untimed,
-            out,
+            is_timed=not args.untimed,
+            out=out,
         )
         violations = _measure_pauses(testbed, args.faults, binaries.etcd() if args.etcd else None)
 
@@ -188,7 +186,7 @@ def _replay_faults(args: argparse.Namespace, report: Report) -> None:
         raise Violation(f"{'; '.join(violations)}.")
 
 
-def _measure_pauses(testbed: Testbed, names: list[str], etcd: Path | None) -> list[str]:
+def _measure_pauses(testbed: Testbed, fault_names: list[str], etcd: Path | None) -> list[str]:
     """Runs the faults, prints the table, and returns the violations of Quorate."""
     header = ["fault", "Quorate"]
     if etcd:
@@ -196,14 +194,17 @@ def _measure_pauses(testbed: Testbed, names: list[str], etcd: Path | None) -> li
 
     rows = [header]
     violations = []
-    for name in names:
+    for name in fault_names:
         fault = FAULTS[name]
-        result, violation = _run_trial(testbed, name, None)
+        quorate_cell, violation = _run_trial(testbed, name, etcd=None)
         if violation:
             violations.append(f"{name}: {violation}")
-        rows.append([fault.title, result])
+        rows.append([fault.title, quorate_cell])
         if etcd:
-            rows[-1].append("" if fault.is_only_for_quorate else _run_trial(testbed, name, etcd)[0])
+            etcd_cell = ""
+            if not fault.is_only_for_quorate:
+                etcd_cell, _ = _run_trial(testbed, name, etcd)
+            rows[-1].append(etcd_cell)
 
     _print_table("The longest pause of writes or reads at a member that should serve", rows)
     return violations
@@ -224,18 +225,18 @@ def _run_trial(testbed: Testbed, name: str, etcd: Path | None) -> tuple[str, str
     folder = testbed.out / f"{name}-{store}"
 
     with temporary_processes("outage", logs=folder) as processes:
-        cluster = Cluster(processes, command, testbed.network, testbed.names)
+        cluster = Cluster(processes, command, testbed.network, testbed.name_resolution)
         fault.prepare(cluster)
         load = Load(cluster.start_all().nodes)
         with load.running():
-            result, failure = _measure(cluster, load, fault, testbed.seconds)
+            impact, failure = _measure(cluster, load, fault, testbed.fault_seconds)
 
-    cell = str(result) if result else "fails"
+    cell = str(impact) if impact else "fails"
     log_progress(f"{name}, {store}: {cell}")
-    if etcd or not result:
+    if etcd or not impact:
         return cell, failure
 
-    violation = result.violation(fault.pause_seconds_max if testbed.is_timed else None)
+    violation = impact.violation(fault.pause_seconds_max if testbed.is_timed else None)
     return cell, failure or violation or _check_history(testbed.quorate, load, fault, folder)
 
 
@@ -247,19 +248,20 @@ def _measure(
     Returns the impact, or None if the trial failed before it was measured. Also returns what went
     wrong with the members, such as one that has exited, or None.
     """
-    load.start(fault.writes_large_values, renews_anywhere=not fault.healthy)
+    # If no particular member must serve, any member may be down, so a lease cannot depend on one.
+    load.start(fault.writes_large_values, renews_via_all_members=not fault.must_serve)
     cluster.processes.sleep(WARMUP_SECONDS)
 
     leader = cluster.nodes.index(cluster.leader())
-    members = [(leader + place) % MEMBERS for place in range(MEMBERS)]
-    healthy = [members[place] for place in fault.healthy]
+    members_leader_first = [(leader + position) % MEMBER_COUNT for position in range(MEMBER_COUNT)]
+    healthy = [members_leader_first[position] for position in fault.must_serve]
 
     began = time.monotonic()
-    result = None
+    impact = None
     try:
-        fault.inject(cluster, [cluster.nodes[member] for member in members])
+        fault.inject(cluster, [cluster.nodes[member] for member in members_leader_first])
         cluster.processes.sleep(seconds)
-        result = FaultImpact.measure(load.observations, healthy, began, time.monotonic())
+        impact = FaultImpact.measure(load.observations, healthy, began, time.monotonic())
 
         cluster.repair()
         for node in cluster.nodes:
@@ -270,12 +272,12 @@ def _measure(
         load.stop()
         cluster.wait_until("all keys can be read", lambda: load.read_all(leader))
     except Failure as failure:
-        return result, str(failure).partition("\n")[0]
-    return result, None
+        return impact, str(failure).partition("\n")[0]
+    return impact, None
 
 
 def _check_history(quorate: Path, load: Load, fault: Fault, folder: Path) -> str | None:
-    code = load.history.check(quorate, folder, fault.writes_other_keys)
+    code = load.history.check(quorate, folder, has_other_writers=fault.writes_other_keys)
     if code not in (Verdict.PASSED, Verdict.FAILED):
         raise Failure(f"the history cannot be checked, see {folder / 'checks.txt'}")
     return f"the history is wrong, see {folder / 'checks.txt'}" if code else None

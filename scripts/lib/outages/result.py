@@ -10,15 +10,14 @@ from launcher.history import longest_gap
 
 from .load import PERIOD_SECONDS, Observations
 
-# A watch is silent if it is open, and had no event in this time before the end.
+# A watch is silent if it is open, but had no event during this last part of the fault.
 SILENT_SECONDS = 5
 
 
 @dataclass(frozen=True)
 class FaultImpact:
     pause_seconds: float
-    # Whether that pause lasted until the end of the fault.
-    is_endless: bool
+    lasted_until_repair: bool
     lost_leases: int
     # The lost leases that were renewed at members that had to serve.
     wrongly_lost_leases: int
@@ -30,17 +29,18 @@ class FaultImpact:
     ) -> "FaultImpact":
         """`healthy` has the indexes of the members that must serve during the fault.
 
-        Without any, the pause is that of a client which uses any member.
+        If it is empty, a pause lasts only while no member serves.
         """
+        # Within a group, a success at any member ends a pause.
         groups = [[observations[member]] for member in healthy] or [list(observations)]
-        writes = [[at for client in group for at in client.writes] for group in groups]
-        reads = [[at for client in group for at in client.reads] for group in groups]
-        pause, end = max(longest_gap(times, began, ended) for times in writes + reads)
+        writes = [[time for client in group for time in client.writes] for group in groups]
+        reads = [[time for client in group for time in client.reads] for group in groups]
+        pause, pause_end = max(longest_gap(times, began, ended) for times in writes + reads)
 
         return FaultImpact(
             pause_seconds=pause,
             # The last gap always reaches the end, so it only counts if it is long.
-            is_endless=end == ended and pause > SILENT_SECONDS,
+            lasted_until_repair=pause_end == ended and pause > SILENT_SECONDS,
             lost_leases=sum(client.has_lost_lease for client in observations),
             wrongly_lost_leases=sum(client.has_lost_lease for group in groups for client in group),
             silent_watches=sum(
@@ -56,13 +56,13 @@ class FaultImpact:
         """
         # A gap between responses also includes the period between two requests.
         is_too_long = pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS
-        if self.is_endless or is_too_long:
+        if self.lasted_until_repair or is_too_long:
             return f"clients were not served for {self.pause_seconds:.1f} s"
         if pause_seconds_max and self.wrongly_lost_leases:
             return "a lease was lost although it was being renewed"
         return "a watch was silent" if self.silent_watches else None
 
     def __str__(self) -> str:
-        parts = ["until the repair" if self.is_endless else f"{self.pause_seconds:.1f} s"]
+        parts = ["until the repair" if self.lasted_until_repair else f"{self.pause_seconds:.1f} s"]
         counts = [("lost leases", self.lost_leases), ("silent watches", self.silent_watches)]
         return "; ".join(parts + [f"{name}: {number}" for name, number in counts if number])

@@ -15,7 +15,7 @@ from launcher.site import Site
 from .ledger import Ledger
 from .load import PRESENT, state_of_key
 
-DIFFERENCES_SHOWN = 10
+DIFFERENCES_SHOWN_MAX = 10
 
 
 def require_no_damaged_store(nodes: list[Node]) -> None:
@@ -27,25 +27,28 @@ def require_no_damaged_store(nodes: list[Node]) -> None:
 
 
 def require_no_data_loss(cluster: Site, ledger: Ledger) -> None:
-    """Asks each node, because each answers from its own store."""
-    hashes: dict[str, int] = {}
+    """Compares every node with the ledger, because each answers from its own store."""
+    hash_by_revision_range: dict[str, int] = {}
     for node in cluster.nodes:
-        if differences := ledger.compare(_read_contents(cluster, node)):
+        if differences := ledger.reconcile(_read_contents(cluster, node)):
             heading = f"{node.name} has {len(differences)} wrong items:"
-            raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN]]))
+            raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN_MAX]]))
 
         # The hash covers the history, too.
-        hashed = _read(cluster, node, "maintenance/hashkv", {})
-        revision = int(hashed["header"]["revision"])
-        compacted = max(0, int(hashed.get("compact_revision", 0)))
-        history = f"the revisions {compacted} to {revision}"
+        hash_response = _read(cluster, node, "maintenance/hashkv", {})
+        revision = int(hash_response["header"]["revision"])
+        compacted = max(0, int(hash_response.get("compact_revision", 0)))
+        revision_range = f"the revisions {compacted} to {revision}"
         if revision < ledger.revision or compacted < ledger.compacted:
             raise Failure(
-                f"{node.name} has {history}, "
+                f"{node.name} has {revision_range}, "
                 f"but {ledger.compacted} to {ledger.revision} were acknowledged"
             )
-        if hashes.setdefault(history, hashed["hash"]) != hashed["hash"]:
-            raise Failure(f"{node.name} differs from another node in {history}")
+        if (
+            hash_by_revision_range.setdefault(revision_range, hash_response["hash"])
+            != hash_response["hash"]
+        ):
+            raise Failure(f"{node.name} differs from another node in {revision_range}")
 
     if alarms := _read(cluster, cluster.nodes[0], "maintenance/alarm", {}).get("alarms"):
         raise Failure(f"the cluster has alarms: {alarms}")
@@ -69,5 +72,5 @@ def _read_contents(cluster: Site, node: Node) -> dict[str, str]:
 
 
 def _read(cluster: Site, node: Node, method: str, request: object) -> Any:
-    """Retries a call during an election, but fails on status 500, which is how damage shows."""
-    return cluster.answer(node, method, request, lambda response: response.status == 500)
+    """Retries a call during an election, but fails on status 500, which indicates damaged data."""
+    return cluster.answer(node, method, request, is_final=lambda response: response.status == 500)

@@ -14,8 +14,8 @@ IN_MODIFY = 0x2
 IN_MOVED_TO = 0x80
 IN_CREATE = 0x100
 IN_DELETE = 0x200
-# The last field is the length of the name that follows.
-EVENT = struct.Struct("iIII")
+# `struct inotify_event`, whose last field is the length of the name that follows.
+EVENT_HEADER = struct.Struct("iIII")
 
 
 class FileChanges:
@@ -23,7 +23,7 @@ class FileChanges:
 
     def __init__(self, root: Path) -> None:
         libc = ctypes.CDLL(None, use_errno=True)
-        self._seen = 0
+        self._change_count = 0
         self._descriptor = libc.inotify_init1(os.O_CLOEXEC)
         if self._descriptor < 0:
             raise OSError(ctypes.get_errno(), "cannot use inotify")
@@ -38,14 +38,17 @@ class FileChanges:
                 raise OSError(ctypes.get_errno(), f"cannot watch {folder}")
 
     def wait_for_count(self, count: int, quiet_seconds: float) -> bool:
-        """Waits until there were so many changes. False if none comes for `quiet_seconds`."""
-        while self._seen < count and select.select([self._descriptor], [], [], quiet_seconds)[0]:
+        """Waits for `count` changes in total. Returns False if none comes for `quiet_seconds`."""
+        while (
+            self._change_count < count
+            and select.select([self._descriptor], [], [], quiet_seconds)[0]
+        ):
             events = os.read(self._descriptor, 1 << 16)
             while events:
-                name_bytes = EVENT.unpack_from(events)[-1]
-                events = events[EVENT.size + name_bytes :]
-                self._seen += 1
-        return self._seen >= count
+                name_bytes = EVENT_HEADER.unpack_from(events)[-1]
+                events = events[EVENT_HEADER.size + name_bytes :]
+                self._change_count += 1
+        return self._change_count >= count
 
     def close(self) -> None:
         os.close(self._descriptor)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from threading import Lock
 
-# What one request makes of some items, such as "lease 7". None deletes an item.
+# The new state of each item, such as "lease 7", that one request changes. None deletes an item.
 Change = Mapping[str, str | None]
 
 
@@ -12,10 +12,11 @@ Change = Mapping[str, str | None]
 class Ledger:
     """The expected items, and the changes whose outcome is unknown.
 
-    The clients leave an item alone after such a change, so it may take effect at any later time.
+    Such a change may take effect at any later time, so the clients never touch its items again.
     """
 
     items: dict[str, str] = field(default_factory=dict)
+    # The changes whose outcome is unknown.
     unknown: list[Change] = field(default_factory=list)
     # The number of acknowledged requests, their highest revision, and the revision of the last
     # acknowledged compaction.
@@ -32,20 +33,22 @@ class Ledger:
             self.acknowledged += 1
             self.revision = max(self.revision, revision)
 
-    def compare(self, found: Mapping[str, str]) -> list[str]:
-        """Returns the differences.
+    def reconcile(self, actual_items: Mapping[str, str]) -> list[str]:
+        """Applies the unknown changes that have taken effect, and returns all other differences.
 
-        An unknown change must be there entirely or not at all, and must stay once it was seen.
+        An unknown change must have taken effect entirely or not at all. Once it has been seen, it
+        is expected in all later calls.
         """
         for change in list(self.unknown):
-            if all(found.get(item) == state for item, state in change.items()):
+            if all(actual_items.get(item) == state for item, state in change.items()):
                 self.unknown.remove(change)
                 self._apply(change)
 
-        wrong = {item for item, _ in self.items.items() ^ found.items()}
+        differing_items = {item for item, _ in self.items.items() ^ actual_items.items()}
         return [
-            f"{item} should be {self.items.get(item, 'absent')}, but is {found.get(item, 'absent')}"
-            for item in sorted(wrong)
+            f"{item} should be {self.items.get(item, 'absent')}, "
+            f"but is {actual_items.get(item, 'absent')}"
+            for item in sorted(differing_items)
         ]
 
     def _apply(self, change: Change) -> None:

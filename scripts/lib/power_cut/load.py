@@ -18,13 +18,14 @@ from launcher.processes import Failure
 
 from .ledger import Change, Ledger
 
+# The state in the ledger of a lease or user that exists.
 PRESENT = "present"
-# For each client. They limit the time for a start and a check.
+# The numbers of items per client are limited, so that starts and checks stay fast.
 LEASES_MAX = 1000
 USERS_MAX = 100
 KEY_GROUPS_MAX = 40
 FILLER_BYTES = 1 << 20
-NAME_BYTES = 1000
+USER_NAME_BYTES = 1000
 OUTAGE_PAUSE_SECONDS = 0.1
 
 
@@ -39,37 +40,38 @@ class UnknownOutcome(Exception):
 class Writer:
     """Changes items (groups of keys, leases or users) that no other writer touches.
 
-    It takes an item from `_owned` to change it, and puts it back only after a response. An item
-    with an unknown outcome is therefore never changed again.
+    It takes an item from `_owned_items` to change it, and puts it back only after a response. An
+    item with an unknown outcome is therefore never changed again.
     """
 
     def __init__(self, number: int, ledger: Ledger, random: Random) -> None:
         self._ledger = ledger
         self._random = random
         # Each writer has its own range of numbers for new items.
-        self._numbers = itertools.count((number + 1) * 10**9)
-        self._owned: list[int] = []
+        self._new_item_numbers = itertools.count((number + 1) * 10**9)
+        self._owned_items: list[int] = []
 
     def change_keys(self, client: Client) -> None:
         """Creates, overwrites or deletes a group of one to four keys, in a single request."""
-        old = self._take_owned_item(KEY_GROUPS_MAX)
-        group = old or next(self._numbers)
+        existing = self._take_owned_item(KEY_GROUPS_MAX)
+        group = existing or next(self._new_item_numbers)
         keys = [f"{group}/{index}" for index in range(1 + group % 4)]
 
-        if old and self._random.random() < 0.3:
+        if existing and self._random.random() < 0.3:
+            # The range is the group's prefix: "0" is the character after the slash.
             request = {"key": to_base64(f"{group}/"), "range_end": to_base64(f"{group}0")}
             self._call(client, "kv/deleterange", request, {f"key {key}": None for key in keys})
         else:
             self._put(client, {key: self._random_value() for key in keys}, lease=0)
-            self._owned.append(group)
+            self._owned_items.append(group)
 
     def change_lease(self, client: Client, has_key: bool = False) -> None:
         """Grants a lease, or revokes an earlier one. With `has_key`, a key is attached to it."""
-        old = self._take_owned_item(KEY_GROUPS_MAX if has_key else LEASES_MAX)
-        lease = old or next(self._numbers)
+        existing = self._take_owned_item(KEY_GROUPS_MAX if has_key else LEASES_MAX)
+        lease = existing or next(self._new_item_numbers)
         keys = [f"leased/{lease}"] if has_key else []
 
-        if old:
+        if existing:
             deleted = [f"lease {lease}", *(f"key {key}" for key in keys)]
             self._call(client, "lease/revoke", {"ID": lease}, dict.fromkeys(deleted))
             return
@@ -82,18 +84,18 @@ class Writer:
         )
         for key in keys:
             self._put(client, {key: to_base64(key)}, lease)
-        self._owned.append(lease)
+        self._owned_items.append(lease)
 
     def change_lease_with_key(self, client: Client) -> None:
         self.change_lease(client, has_key=True)
 
     def change_user(self, client: Client) -> None:
-        old = self._take_owned_item(USERS_MAX)
-        user = old or next(self._numbers)
+        existing = self._take_owned_item(USERS_MAX)
+        user = existing or next(self._new_item_numbers)
         # Names are keys in sled, so long ones fill its segments with few requests.
-        name = str(user).ljust(NAME_BYTES, "-")
+        name = str(user).ljust(USER_NAME_BYTES, "-")
 
-        if old:
+        if existing:
             self._call(client, "auth/user/delete", {"name": name}, {f"user {user}": None})
         else:
             self._call(
@@ -102,27 +104,27 @@ class Writer:
                 {"name": name, "options": {"no_password": True}},
                 {f"user {user}": PRESENT},
             )
-            self._owned.append(user)
+            self._owned_items.append(user)
 
     def fill_log(self, client: Client) -> None:
-        """Makes the log begin and reuse segments.
+        """Writes a large entry, so that the Raft log starts new segments and reuses old ones.
 
         The value is in a branch that is not taken, so the store stays small.
         """
         put = {"key": to_base64("never"), "value": to_base64("x" * FILLER_BYTES)}
-        self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
+        self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, change={})
 
-    def maintain(self, client: Client) -> None:
+    def compact_or_defragment(self, client: Client) -> None:
         """Now and then, defragments or compacts."""
         choice = self._random.random()
         if choice < 0.03:
-            self._call(client, "maintenance/defragment", {}, {})
+            self._call(client, "maintenance/defragment", request={}, change={})
         elif choice < 0.15:
-            # Each attempt gets a new revision, because the previous one may have succeeded
-            # unnoticed.
+            # Creates a new revision first. An earlier compaction with an unknown outcome may have
+            # succeeded, and compacting the same revision twice is an error.
             self.change_keys(client)
             revision = self._ledger.revision
-            self._call(client, "kv/compaction", {"revision": revision}, {})
+            self._call(client, "kv/compaction", {"revision": revision}, change={})
             self._ledger.compacted = revision
 
     def _take_owned_item(self, owned_max: int) -> int | None:
@@ -131,7 +133,7 @@ class Writer:
         The more items there are, the more likely it returns one, so there are at most `owned_max`.
         """
         index = self._random.randrange(owned_max)
-        return self._owned.pop(index) if index < len(self._owned) else None
+        return self._owned_items.pop(index) if index < len(self._owned_items) else None
 
     def _random_value(self) -> str:
         """A value in base64, which can be compressed in half of the cases.
@@ -174,7 +176,7 @@ CLIENTS: list[tuple[Step, float]] = [
     *[(Writer.change_keys, 0.02)] * 2,
     (Writer.change_lease_with_key, 0.02),
     (Writer.fill_log, 0.2),
-    (Writer.maintain, 0.1),
+    (Writer.compact_or_defragment, 0.1),
 ]
 
 
@@ -188,14 +190,14 @@ class Load(Workers):
         ]
 
     @contextmanager
-    def writing(self, has_keys: bool) -> Iterator[None]:
-        """Runs the clients during the block. Without `has_keys`, only leases and users change."""
-        clients = CLIENTS if has_keys else METADATA_CLIENTS
+    def writing(self, writes_keys: bool) -> Iterator[None]:
+        """Runs the clients during the block. Unless `writes_keys`, only leases and users change."""
+        clients = CLIENTS if writes_keys else METADATA_CLIENTS
         with ExitStack() as connections, self.running():
-            for writer, (step, pause) in zip(self._writers, clients, strict=False):
+            for writer, (step, pause_seconds) in zip(self._writers, clients, strict=False):
                 node = self._random.choice(self._nodes)
                 client = connections.enter_context(closing(node.client()))
-                self.repeat(pause, partial(self._attempt, step, writer, client, node))
+                self.repeat(pause_seconds, partial(self._attempt, step, writer, client, node))
             yield
 
     def _attempt(self, step: Step, writer: Writer, client: Client, node: Node) -> None:

@@ -76,9 +76,11 @@ def _run(args: argparse.Namespace, report: Report) -> None:
 
 
 def _run_clusters(args: argparse.Namespace, program: Path, out: Path, counts: Counts) -> None:
-    for number, (size, cuts) in enumerate(plan.clusters(args.rounds, args.nodes), start=1):
+    for number, (size, cuts) in enumerate(
+        plan.cluster_sizes_and_cuts(args.rounds, args.nodes), start=1
+    ):
         random = Random(f"{args.seed}/{number}")
-        rounds = plan.rounds(cuts, size, random)
+        rounds = plan.random_rounds(cuts, size, random)
         with temporary_processes("power-cut", logs=out / f"cluster-{number}") as processes:
             trial = Trial(program, size, processes, random, counts)
             try:

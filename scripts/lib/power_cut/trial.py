@@ -22,14 +22,14 @@ from .ledger import Ledger
 from .load import Load
 from .plan import SNAPSHOT_COUNTS, Cut, Round
 
-# A cut under load waits no longer for the next change of a file, so some cuts come between two
-# commits.
+# The longest time that a cut waits for the next change of a file. It is shorter than the commit
+# interval, so some cuts come between two commits.
 QUIET_SECONDS = 0.4
-# How long a remaining majority continues alone.
-ABSENCE_SECONDS = 1
-TIMEOUTS = ["--heartbeat-interval=50", "--election-timeout=500"]
+# If only a minority has lost power, the majority runs without it for this long.
+MINORITY_DOWN_SECONDS = 1
+TIMEOUT_FLAGS = ["--heartbeat-interval=50", "--election-timeout=500"]
 # Leaves out the line that is logged for each change of a user.
-LOG_LEVEL = "--log-level=kv_node::api::etcd::auth=warn,openraft=off,info"
+LOG_LEVEL_FLAG = "--log-level=kv_node::api::etcd::auth=warn,openraft=off,info"
 # A part of the line that a node logs when it restores one copy of its index from the other.
 INDEX_RESTORED_MESSAGE = "restoring one copy"
 
@@ -56,7 +56,7 @@ class Trial:
 
         self._cluster = Site(
             processes,
-            [str(program), "node", *TIMEOUTS, LOG_LEVEL],
+            [str(program), "node", *TIMEOUT_FLAGS, LOG_LEVEL_FLAG],
             [f"n{number + 1}" for number in range(size)],
         )
         self._cluster.give_disks()
@@ -72,11 +72,11 @@ class Trial:
         self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
         # The logs must be purged before the first cut. Otherwise a node could hide the loss of its
         # store by rebuilding it from the log.
-        with self._load.writing(has_keys=True):
+        with self._load.writing(writes_keys=True):
             self._processes.wait_until("all logs are purged", self._are_logs_purged)
 
-        for planned in rounds:
-            self._run_round(planned)
+        for planned_round in rounds:
+            self._run_round(planned_round)
 
     def add_final_counts(self) -> None:
         self._counts.acknowledged += self._ledger.acknowledged
@@ -92,7 +92,7 @@ class Trial:
         (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))
 
         for node in self._nodes:
-            for folder in filter(Path.exists, [node.data, self._store_after_cut(node)]):
+            for folder in filter(Path.exists, [node.data, self._store_copy_path(node)]):
                 shutil.copytree(
                     folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve")
                 )
@@ -104,27 +104,28 @@ class Trial:
             for member in response.json()["members"]
         )
 
-    def _run_round(self, planned: Round) -> None:
-        cut = planned.under_load
-        enough = self._ledger.acknowledged + planned.requests
-        with self._load.writing(planned.has_keys):
+    def _run_round(self, planned_round: Round) -> None:
+        cut = planned_round.cut_under_load
+        acknowledged_goal = self._ledger.acknowledged + planned_round.requests
+        with self._load.writing(planned_round.writes_keys):
             self._cluster.wait_until(
-                "writes are acknowledged", lambda: self._ledger.acknowledged >= enough
+                "writes are acknowledged", lambda: self._ledger.acknowledged >= acknowledged_goal
             )
-            self._processes.sleep(planned.load_seconds)
+            self._processes.sleep(planned_round.load_seconds)
 
             with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
                 changes.wait_for_count(cut.file_changes, QUIET_SECONDS)
-                self._cut(cut, "under load")
-            if 2 * len(cut.victims) < len(self._nodes):
-                self._processes.sleep(ABSENCE_SECONDS)
+                self._cut_power(cut, "under load")
+            has_majority_survived = 2 * len(cut.victims) < len(self._nodes)
+            if has_majority_survived:
+                self._processes.sleep(MINORITY_DOWN_SECONDS)
 
             # The load is only told to stop, and not waited for: a node without a quorum holds its
             # clients' requests until the others are back.
             self._load.stopping.set()
-            for next_cut in planned.during_starts:
+            for next_cut in planned_round.cuts_during_starts:
                 self._interrupt_start(next_cut)
-            self._start(cut)
+            self._start_victims(cut)
             self._cluster.wait_until_ready()
 
         checks.require_no_data_loss(self._cluster, self._ledger)
@@ -133,22 +134,22 @@ class Trial:
     def _interrupt_start(self, cut: Cut) -> None:
         node = self._nodes[cut.victims[0]]
         with closing(FileChanges(node.data)) as changes:
-            self._start(cut)
+            self._start_victims(cut)
             self._processes.wait_until(
                 f"{node.name} starts",
                 lambda: changes.wait_for_count(cut.file_changes, QUIET_SECONDS) or node.is_ready(),
                 poll_seconds=0.001,
             )
-            self._cut(cut, "during the start")
+            self._cut_power(cut, "during the start")
         self._counts.cuts_during_starts += 1
 
-    def _cut(self, cut: Cut, when: str) -> None:
+    def _cut_power(self, cut: Cut, when: str) -> None:
         victims = [self._nodes[index] for index in cut.victims]
         for node in victims:
             node.process.check()
 
-        # A node must not live to see its disk fail. Not waiting for its end lets the cut interrupt
-        # a sync.
+        # The nodes are killed first, because in a real power cut they never see I/O errors. Not
+        # waiting for their exit lets the cut interrupt a sync.
         for node in victims:
             node.process.send(signal.SIGKILL)
         for node in victims:
@@ -174,14 +175,14 @@ class Trial:
     def _power_on(self, node: Node) -> None:
         self._counts.controls_dropped += self._cluster.disks[node].power_on()
         self._counts.controls += 1
-        # A start that goes wrong may destroy the evidence.
-        shutil.rmtree(self._store_after_cut(node), ignore_errors=True)
+        # Keeps a copy of the store, because a start that goes wrong may destroy the evidence.
+        shutil.rmtree(self._store_copy_path(node), ignore_errors=True)
         if (node.data / "store").exists():
-            shutil.copytree(node.data / "store", self._store_after_cut(node))
+            shutil.copytree(node.data / "store", self._store_copy_path(node))
 
-    def _start(self, cut: Cut) -> None:
+    def _start_victims(self, cut: Cut) -> None:
         for index in cut.victims:
             self._cluster.start_node(self._nodes[index], {"snapshot-count": cut.snapshot_count})
 
-    def _store_after_cut(self, node: Node) -> Path:
+    def _store_copy_path(self, node: Node) -> Path:
         return self._processes.folder / f"{node.name}-store-after-cut"

@@ -38,10 +38,10 @@ def render(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
 
 def check_flags(pages: Mapping[str, str]) -> None:
     """Remedies and limits are written by hand, and must not name a flag that does not exist."""
-    flag = re.compile(r"\B--[a-z][a-z0-9-]*")
-    known = set(flag.findall((PAGES / "commands.md").read_text(encoding="utf-8")))
+    flag_pattern = re.compile(r"\B--[a-z][a-z0-9-]*")
+    existing_flags = set(flag_pattern.findall((PAGES / "commands.md").read_text(encoding="utf-8")))
     for name in ("errors.md", "limits.md", "metrics.md"):
-        if unknown := set(flag.findall(pages[name])) - known:
+        if unknown := set(flag_pattern.findall(pages[name])) - existing_flags:
             raise UnexpectedSource(
                 f"{name} names flags that do not exist: {', '.join(sorted(unknown))}"
             )
@@ -62,17 +62,24 @@ def render_pages() -> dict[str, str]:
     return pages
 
 
-def is_current(name: str, expected: str) -> bool:
-    found = (PAGES / name).read_text(encoding="utf-8")
-    if found != expected:
+def check_page_is_current(name: str, expected: str) -> bool:
+    actual = (PAGES / name).read_text(encoding="utf-8")
+    if actual != expected:
         sys.stderr.writelines(
-            difflib.unified_diff(found.splitlines(True), expected.splitlines(True), name, name, n=0)
+            difflib.unified_diff(
+                actual.splitlines(keepends=True),
+                expected.splitlines(keepends=True),
+                name,
+                name,
+                n=0,
+            )
         )
         print(f"docs/reference/{name} is out of date: run scripts/reference", file=sys.stderr)
-    return found == expected
+    return actual == expected
 
 
 def main() -> int | str:
+    """Returns the exit code, or an error message, which `sys.exit` prints."""
     if sys.argv[1:] not in (["write"], ["check"]):
         return __doc__
 
@@ -82,7 +89,7 @@ def main() -> int | str:
         return f"reference: {error}"
 
     if sys.argv[1] == "check":
-        stale = [name for name, text in expected.items() if not is_current(name, text)]
+        stale = [name for name, text in expected.items() if not check_page_is_current(name, text)]
         return 1 if stale else 0
 
     for name, text in expected.items():

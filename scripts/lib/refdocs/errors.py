@@ -13,7 +13,7 @@ from refdocs import markdown, rust
 from refdocs.rust import BODY_START, Source, UnexpectedSource
 
 # The identifier of an error, as a string literal in snake case.
-NAME = r'"[a-z]+(?:_[a-z]+)*"'
+ERROR_NAME = r'"[a-z]+(?:_[a-z]+)*"'
 OUTCOMES = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}
 # The arguments of an error's placeholder, and the cells that it stands for.
 Entry = tuple[str, list[str]]
@@ -54,7 +54,8 @@ def expand_closure(source: Source, call: rust.Call) -> list[str] | None:
         return None
 
     closure = closures[-1]
-    bindings = dict(zip(rust.list_items_at(closure[1], 0), call.arguments))
+    # Substitutes the call's arguments for the closure's parameters.
+    bindings = dict(zip(rust.list_items_at(closure[1], start=0), call.arguments))
     arguments = rust.list_items_at(source.text, closure.end())
     return [bindings.get(argument, argument) for argument in arguments]
 
@@ -64,7 +65,7 @@ def node_error_rows(source: Source) -> Iterator[list[str]]:
     for call in source.calls(r"[a-z_]+"):
         # The helpers that define an error take its name and its message as their last two
         # arguments.
-        if len(call.arguments) < 2 or not re.fullmatch(NAME, call.arguments[-2]):
+        if len(call.arguments) < 2 or not re.fullmatch(ERROR_NAME, call.arguments[-2]):
             continue
         if call.name == "row":
             yield [*call.arguments, "not executed"]
@@ -84,9 +85,9 @@ def node_error_rows(source: Source) -> Iterator[list[str]]:
 def check_all_parsed(source: Source, rows: list[list[str]]) -> None:
     """Fails if an error is defined in an unexpected way, which would otherwise go unnoticed."""
     # Anything that looks like a name and is followed by another argument or field.
-    names = set(re.findall(rf"(?<![\\\w])({NAME}),(?!\s*[)\]])", source.text))
+    names = set(re.findall(rf"(?<![\\\w])({ERROR_NAME}),(?!\s*[)\]])", source.text))
     # "unknown" is an outcome.
-    unparsed = names - {row[2] for row in rows} - {'"unknown"'}
+    unparsed = names - {name for _code, _http, name, *_ in rows} - {'"unknown"'}
     if unparsed:
         raise UnexpectedSource(
             f"{source.path}: cannot read the errors {', '.join(sorted(unparsed))}"
@@ -108,8 +109,8 @@ def node_errors() -> Iterator[Entry]:
             # The REST API does not return the errors of gRPC's transport.
             statuses = [] if source.path.endswith("/transport.rs") else [http_status(http)]
             # The same name can occur with both outcomes.
-            key = f"{name} unknown" if outcome == "unknown" else name
-            yield key, [label, grpc_code(code), *statuses, outcome]
+            placeholder_key = f"{name} unknown" if outcome == "unknown" else name
+            yield placeholder_key, [label, grpc_code(code), *statuses, outcome]
 
 
 def rest_errors() -> Iterator[Entry]:
@@ -138,15 +139,19 @@ def balancer_error_name(source: Source, variant: str, kind: str | None) -> str:
     """The identifier in the first match arm that covers an error of the balancer. `kind` is the
     kind of backend, or None if the error is the same for all kinds.
     """
-    arm = rf"(ProxyError::[\w:|\s]+?)(?:\s+if kind\s+== Kind::(\w+))?\s+=>{BODY_START}({NAME})"
-    for variants, guard, name in re.findall(arm, source.text):
-        if f"ProxyError::{variant}" in variants.split() and guard in ("", kind):
+    # Matches `ProxyError::A | ProxyError::B if kind == Kind::C => "name"`. The guard is optional.
+    arm = (
+        rf"(ProxyError::[\w:|\s]+?)(?:\s+if kind\s+== Kind::(\w+))?\s+=>{BODY_START}({ERROR_NAME})"
+    )
+    for variants, guard_kind, name in re.findall(arm, source.text):
+        if f"ProxyError::{variant}" in variants.split() and guard_kind in ("", kind):
             return source.evaluate_string(name)
     raise UnexpectedSource(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
 
 
 def balancer_errors() -> Iterator[Entry]:
     source = rust.file_containing("loadbalancer", "enum ProxyError ")
+    # Matches the start of an arm such as `(ProxyError::A, Kind::B) =>`. The kind may be `_`.
     pattern = rf"\(\s*ProxyError::(\w+),\s+(?:Kind::(\w+)|_),?\s*\)\s+=>{BODY_START}row\("
     arms = list(re.finditer(pattern, source.text))
     if len(arms) != len(re.findall(r"\(\s*ProxyError::[^;{}]*?=>", source.text)):
@@ -154,22 +159,24 @@ def balancer_errors() -> Iterator[Entry]:
 
     for arm in arms:
         http, code, outcome, message = rust.list_items_at(source.text, arm.end())
-        name = balancer_error_name(source, arm[1], arm[2])
+        variant, kind = arm.groups()
+        name = balancer_error_name(source, variant, kind)
         label = f"`{name}`<br>{markdown.escape(source.evaluate_string(message))}"
         outcome = source.evaluate_string(outcome).replace("_", " ")
-        key = " ".join(filter(None, arm.groups()))
-        yield key, [label, grpc_code(code), http_status(http), outcome]
+        placeholder_key = " ".join(filter(None, [variant, kind]))
+        yield placeholder_key, [label, grpc_code(code), http_status(http), outcome]
 
 
 def exit_codes() -> Iterator[Entry]:
     source = rust.file_containing("kv-client/cli", "pub enum Exit ")
     for variant, code in re.findall(rf"Exit::(\w+) =>{BODY_START}(\d+)\s*[,}}]", source.text):
+        # The doc comment of each variant has the form `/// CODE: meaning`.
         comments = re.findall(rf"/// {code}: (.*\n(?: *///.*\n)*) *{variant},", source.text)
         meaning = rust.unwrap_comment(rust.exactly_one(comments, f"the comment of Exit::{variant}"))
         yield variant, [code, markdown.escape(meaning[0].upper() + meaning[1:])]
 
 
-def quote(crate: str, message: str) -> str:
+def quote_message(crate: str, message: str) -> str:
     """Escapes a message that is in no table of errors. Fails if the crate no longer has it."""
     if not any(message in source.text for source in rust.sources(crate)):
         raise UnexpectedSource(f"{crate} no longer has this message")
@@ -195,9 +202,12 @@ class ErrorCatalog:
         self.unlisted = set(self.cells)
 
     def functions(self) -> dict[str, Callable[..., str]]:
-        return {"quote": quote, **{table: partial(self.row, table) for table in self.tables}}
+        return {
+            "quote": quote_message,
+            **{table: partial(self.render_and_mark_listed, table) for table in self.tables},
+        }
 
-    def row(self, *words: str) -> str:
+    def render_and_mark_listed(self, *words: str) -> str:
         """The table cells of the error that a placeholder names. Marks the error as listed."""
         name = " ".join(words)
         if name not in self.cells:

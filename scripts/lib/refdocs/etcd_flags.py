@@ -9,14 +9,18 @@ def table(treatment: str) -> str:
     """A table of the flags whose `treatment` is `NoEffect` or `Refused`. Flags share a row if they
     have the same reason, and the same values that a node supports anyway.
     """
-    flags = rust.constant("kv-node", "FLAGS", "flags of etcd")
-    source = flags.source
+    flags_constant = rust.constant("kv-node", "FLAGS", hint="flags of etcd")
+    source = flags_constant.source
 
     def resolve(expression: str) -> str:
-        return source.resolve(expression)[1] if rust.is_constant(expression) else expression
+        if not rust.is_constant(expression):
+            return expression
+        _defining_source, value = source.resolve(expression)
+        return value
 
-    rows: dict[tuple[str, str], list[str]] = {}
-    for flag in rust.list_items(flags.expression):
+    names_by_reason_and_values: dict[tuple[str, str], list[str]] = {}
+    for flag in rust.list_items(flags_constant.expression):
+        # Each flag has its name, the values that a node supports, and the treatment of all others.
         name, supported, on_other_value = rust.list_items(flag)
         on_other_value = resolve(on_other_value)
         if not on_other_value.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
@@ -28,11 +32,13 @@ def table(treatment: str) -> str:
             ]
             reason = source.evaluate_string(rust.list_items(on_other_value)[0])
             key = (reason, markdown.code_spans(filter(None, values)))
-            rows.setdefault(key, []).append(f"--{source.evaluate_string(name)}")
+            names_by_reason_and_values.setdefault(key, []).append(
+                f"--{source.evaluate_string(name)}"
+            )
 
     cells = [
         [markdown.code_spans(sorted(names), "<br>"), markdown.escape(reason), supported]
-        for (reason, supported), names in rows.items()
+        for (reason, supported), names in names_by_reason_and_values.items()
     ]
     return markdown.table(["flags", "reason", "except with"], sorted(cells))
 

@@ -5,13 +5,15 @@ from collections.abc import Iterable
 
 
 def escape(plain: str) -> str:
-    """Sets flags and variables as code, and escapes what would be taken for markup."""
+    """Puts flags and environment variables in backticks, and escapes other Markdown syntax."""
 
-    def convert(part: re.Match[str]) -> str:
+    def quote_or_escape(part: re.Match[str]) -> str:
         return f"`{part['code'].strip('`')}`" if part["code"] else f"\\{part[0]}"
 
     return re.sub(
-        r"(?P<code>`[^`]*`|\B--[a-z][a-z0-9-]*|\b[A-Z]+(_[A-Z]+)+\b)|[\\*<\[\]|]", convert, plain
+        r"(?P<code>`[^`]*`|\B--[a-z][a-z0-9-]*|\b[A-Z]+(_[A-Z]+)+\b)|[\\*<\[\]|]",
+        quote_or_escape,
+        plain,
     )
 
 

@@ -1,8 +1,8 @@
 """Reads constants and calls from Rust sources that rustfmt has formatted.
 
-Most of them are private, so no program could ask for them. Everything is found by crate and name,
-so files can move, and it does not matter where lines wrap. Anything that is missing, ambiguous or
-of an unexpected form raises UnexpectedSource.
+Most of them are private, so a Rust program could not import them. Everything is found by crate and
+name, so files can move, and it does not matter where lines wrap. Anything that is missing,
+ambiguous or of an unexpected form raises UnexpectedSource.
 """
 
 import ast
@@ -20,6 +20,7 @@ STRING = r'"(?:[^"\\]|\\[\s\S])*"'
 TOKEN = re.compile(rf"{STRING}|'(?:[^'\\]|\\.)'|//.*|[\s\S]")
 # rustfmt puts the body of a match arm or a closure into a block if it does not fit on the line.
 BODY_START = r"\s*(?:\{\s*)?"
+# A top-level item with `#[cfg(test)]`, which ends with a semicolon or an unindented brace.
 TEST_ITEM = re.compile(r"^#\[cfg\(test\)\]\n(?:#.*\n)*(?:.*;\n|[\s\S]*?^\}\n)", re.MULTILINE)
 OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
     ast.Add: operator.add,
@@ -61,7 +62,8 @@ class Source:
         """The calls of the functions and macros that match a regular expression."""
         for found in re.finditer(rf"(?<![\w.])(?<!fn )({name})\(", self.text):
             # Skip calls in comments.
-            if "//" not in self.text[self.text.rfind("\n", 0, found.start()) + 1 : found.start()]:
+            line_start = self.text.rfind("\n", 0, found.start()) + 1
+            if "//" not in self.text[line_start : found.start()]:
                 yield Call(found[1], list_items_at(self.text, found.end()), found.start())
 
     def resolve(self, name: str) -> tuple["Source", str]:
@@ -73,8 +75,8 @@ class Source:
         # The sources import this module from `kv_proto`.
         if modules == ["messages"]:
             modules = ["kv_proto", "messages"]
-        is_foreign = modules and modules[0].startswith("kv_")
-        crate = modules[0].replace("kv_", "crates/") if is_foreign else self.crate
+        is_in_other_crate = modules and modules[0].startswith("kv_")
+        crate = modules[0].replace("kv_", "crates/") if is_in_other_crate else self.crate
 
         found = list(definitions(sources(crate), name))
         # If the crate has several constants of this name, the module selects the file.
@@ -112,7 +114,7 @@ class Source:
         python = re.sub(r"\b(\w+::)*[A-Z][A-Z0-9_]*\b", constant_value, python)
 
         try:
-            return evaluate(ast.parse(python, mode="eval").body)
+            return evaluate_arithmetic(ast.parse(python, mode="eval").body)
         except (SyntaxError, KeyError):
             raise UnexpectedSource(f"{self.path}: cannot evaluate {expression}") from None
 
@@ -124,11 +126,13 @@ class Definition:
     expression: str
 
 
-def evaluate(node: ast.expr) -> int:
+def evaluate_arithmetic(node: ast.expr) -> int:
     if isinstance(node, ast.Constant) and isinstance(node.value, int):
         return node.value
     if isinstance(node, ast.BinOp):
-        return OPERATORS[type(node.op)](evaluate(node.left), evaluate(node.right))
+        return OPERATORS[type(node.op)](
+            evaluate_arithmetic(node.left), evaluate_arithmetic(node.right)
+        )
     raise SyntaxError
 
 
@@ -138,22 +142,26 @@ def is_constant(expression: str) -> bool:
 
 def list_items_at(text: str, start: int) -> list[str]:
     """The items of the list that begins at `start`, after its opening bracket."""
-    found, depth = [""], 0
+    items, depth = [""], 0
     for token in (token[0] for token in TOKEN.finditer(text, start)):
-        depth += (token in ("(", "[", "{")) - (token in (")", "]", "}"))
+        if token in ("(", "[", "{"):
+            depth += 1
+        elif token in (")", "]", "}"):
+            depth -= 1
         if depth < 0:
             break
         if token == "," and depth == 0:
-            found.append("")
+            items.append("")
         elif not token.startswith("//"):
-            found[-1] += token
+            items[-1] += token
 
-    return [item.strip() for item in found if item.strip()]
+    return [item.strip() for item in items if item.strip()]
 
 
 def list_items(expression: str) -> list[str]:
     """The items of a tuple or an array, or the arguments of a call."""
-    return list_items_at(expression, len(re.split(r"[(\[]", expression)[0]) + 1)
+    before_bracket = re.split(r"[(\[]", expression)[0]
+    return list_items_at(expression, start=len(before_bracket) + 1)
 
 
 def assigned_values(text: str, variable: str) -> list[str]:
@@ -167,6 +175,7 @@ def unwrap_comment(comment: str) -> str:
 
 
 def definitions(files: Sequence[Source], name: str) -> Iterator[Definition]:
+    """The definitions of the constant `name`, each with its doc comment."""
     pattern = re.compile(
         rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}:[^=]+=\s*((?:{STRING}|[^;\"])+);",
         re.MULTILINE,
@@ -199,7 +208,7 @@ def file_containing(crate: str, text: str) -> Source:
 
 @cache
 def sources(crate: str) -> list[Source]:
-    """The files of the crate in a folder."""
+    """The source files of a crate, without tests. `crate` is its folder, relative to `ROOT`."""
     folder = ROOT / crate / "src"
     return [
         Source(

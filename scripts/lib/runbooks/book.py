@@ -11,7 +11,7 @@ from launcher.processes import ROOT, Failure
 
 PAGE = ROOT / "docs/operating/runbooks.md"
 # Headings that only group runbooks.
-GROUPS = ("Nodes", "Balancers")
+GROUP_HEADINGS = ("Nodes", "Balancers")
 # Code in running text is a command if it begins with one of these.
 PROGRAMS = (
     "quorate",
@@ -29,7 +29,7 @@ PROGRAMS = (
     "systemctl",
     "ulimit",
 )
-BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+CODE_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
 @dataclass
@@ -37,7 +37,7 @@ class Runbook:
     heading: str
     text: str
     # The commands that a drill has run or explicitly skipped.
-    _covered: set[str] = field(default_factory=set)
+    _covered_commands: set[str] = field(default_factory=set)
 
     @property
     def name(self) -> str:
@@ -58,28 +58,31 @@ class Runbook:
             raise Failure(f"the runbook does not link to {link}")
         if command not in _commands(_linked_section(link) if link else self.text):
             raise Failure(f"{link or 'the runbook'} does not have the command `{command}`")
-        self._covered.add(command)
+        self._covered_commands.add(command)
         return command
 
     def code_block_lines(self, language: str) -> list[str]:
-        """The lines of its blocks in that language."""
-        return _lines(self.text, language)
+        return _code_block_lines(self.text, language)
 
     def untested_commands(self) -> list[str]:
-        return [command for command in _commands(self.text) if command not in self._covered]
+        return [
+            command for command in _commands(self.text) if command not in self._covered_commands
+        ]
 
 
 def read() -> list[Runbook]:
     return [
         Runbook(heading, text)
         for heading, text in _sections(PAGE.read_text())
-        if heading not in GROUPS
+        if heading not in GROUP_HEADINGS
     ]
 
 
 def _sections(page: str) -> list[tuple[str, str]]:
+    """The heading and the text of each section of level 2 or 3."""
     parts = re.split(r"^###? (.+)\n", page, flags=re.MULTILINE)
-    return list(zip(parts[1::2], parts[2::2], strict=True))
+    headings, texts = parts[1::2], parts[2::2]
+    return list(zip(headings, texts, strict=True))
 
 
 def _linked_section(link: str) -> str:
@@ -93,12 +96,12 @@ def _linked_section(link: str) -> str:
 
 
 def _code_spans(text: str) -> list[str]:
-    return [span.replace("\n", " ") for span in re.findall(r"`([^`]+)`", BLOCK.sub("", text))]
+    return [span.replace("\n", " ") for span in re.findall(r"`([^`]+)`", CODE_BLOCK.sub("", text))]
 
 
-def _lines(text: str, language: str) -> list[str]:
-    """Without comments, and with continued lines joined."""
-    blocks = "".join(block for kind, block in BLOCK.findall(text) if kind == language)
+def _code_block_lines(text: str, language: str) -> list[str]:
+    """The lines of the code blocks in `language`, without comments, with continuations joined."""
+    blocks = "".join(block for kind, block in CODE_BLOCK.findall(text) if kind == language)
     lines = (
         re.sub(r"(^|\s)# .*", "", line).strip()
         for line in re.sub(r"\s*\\\n\s*", " ", blocks).splitlines()
@@ -107,7 +110,8 @@ def _lines(text: str, language: str) -> list[str]:
 
 
 def _commands(text: str) -> list[str]:
+    """The commands in running text and in `sh` blocks. A bare `quorate` only names the program."""
     return [
         *(span for span in _code_spans(text) if span.split()[0] in PROGRAMS and span != "quorate"),
-        *_lines(text, "sh"),
+        *_code_block_lines(text, "sh"),
     ]

@@ -18,6 +18,7 @@ NOT_PROVOKED: dict[str, str] = {}
 class Scenario:
     """One cause of a runbook's problem, with a cluster of its own."""
 
+    # The function that provokes the problem, and then follows the runbook.
     steps: Steps
     needs_root: bool
     programs: tuple[str, ...]
@@ -33,7 +34,7 @@ SCENARIOS: dict[str, list[Scenario]] = {}
 def scenario(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
     """Registers a function as a scenario of the runbook with this heading.
 
-    `programs` are those that the scenario needs, and that a small installation lacks.
+    `programs` are the tools that the scenario needs, and that a minimal system may not have.
     """
 
     def register(steps: Steps) -> Steps:

@@ -14,7 +14,7 @@ from launcher.processes import Failure, Process, Processes, WaitTimeout, log_pro
 from .book import Runbook
 from .cluster import DrillCluster
 
-# Only ends a drill that is stuck.
+# This timeout only ends a drill that is stuck.
 WAIT_SECONDS_MAX = 90
 POLL_SECONDS = 0.3
 
@@ -53,7 +53,7 @@ class Drill:
         prefix: str = "n",
         has_network: bool = False,
     ) -> DrillCluster:
-        """A cluster that is not started yet, and to which commands go from now on."""
+        """Creates a cluster without starting it, and points all later commands at it."""
         names = [f"{prefix}{number + 1}" for number in range(size)]
         cluster = DrillCluster(
             self.processes,
@@ -101,12 +101,14 @@ class Drill:
         line = _fill_placeholders(self.runbook.require_command(command), placeholders)
         patterns = [*(re.escape(self.runbook.require_mention(quote)) for quote in quotes), pattern]
 
-        def has_all() -> bool:
+        def matches_all_patterns() -> bool:
             text = self.try_shell(line).text
-            return all(re.search(wanted, text) for wanted in patterns)
+            return all(re.search(expected, text) for expected in patterns)
 
-        self.wait(f"`{line}` shows {' and '.join(filter(None, [*quotes, pattern]))}", has_all)
-        self._record()
+        self.wait(
+            f"`{line}` shows {' and '.join(filter(None, [*quotes, pattern]))}", matches_all_patterns
+        )
+        self._append_to_transcript()
         return self._last_output
 
     def wait_for_status_problem(self, code: str, *culprits: Node) -> None:
@@ -117,13 +119,13 @@ class Drill:
         if culprits:
             self.wait(
                 f"{code} blames {' and '.join(node.name for node in culprits)}",
-                lambda: self._blamed(code) == {node.name for node in culprits},
+                lambda: self._culprit_names(code) == {node.name for node in culprits},
             )
 
     def wait_for_log(self, process: Process, quote: str) -> str:
         """Waits for a message that the runbook quotes, and returns its lines.
 
-        The file stands for journalctl and `kubectl logs`.
+        The log file takes the place of journalctl and `kubectl logs`.
         """
         self.runbook.require_mention(quote)
 
@@ -136,7 +138,7 @@ class Drill:
             return bool(self._last_output)
 
         self.wait(f"{process.name} has logged `{quote}`", has_message)
-        self._record()
+        self._append_to_transcript()
         return self._last_output
 
     def skip_command(self, command: str, equivalent: str) -> None:
@@ -150,7 +152,7 @@ class Drill:
     def run_shell(self, line: str, *, code: int = 0, stdin: str = "") -> str:
         """Runs a command that provokes or checks something, and so need not be in the runbook."""
         outcome = self.try_shell(line, stdin)
-        self._record()
+        self._append_to_transcript()
         self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
         return outcome.stdout
 
@@ -158,7 +160,7 @@ class Drill:
         """Runs a shell command, which may fail."""
         command = ["bash", "-c", line]
         try:
-            done = subprocess.run(
+            completed = subprocess.run(
                 command,
                 input=stdin,
                 env=self.env,
@@ -171,12 +173,14 @@ class Drill:
         except subprocess.TimeoutExpired:
             raise WaitTimeout(f"`{line}` does not end") from None
 
-        self._last_output = f"$ {line}\n{done.stdout}{done.stderr}"
-        return CommandResult(done.returncode, done.stdout, done.stdout + done.stderr)
+        self._last_output = f"$ {line}\n{completed.stdout}{completed.stderr}"
+        return CommandResult(
+            completed.returncode, completed.stdout, completed.stdout + completed.stderr
+        )
 
-    def check(self, is_true: object, complaint: str) -> None:
+    def check(self, is_true: object, failure_message: str) -> None:
         if not is_true:
-            raise Failure(f"{complaint}\n{self._last_output}")
+            raise Failure(f"{failure_message}\n{self._last_output}")
 
     def wait(
         self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS
@@ -188,29 +192,34 @@ class Drill:
     def wait_until_healthy(
         self, *, voters: int = 3, allowed_problem: str | None = None, takes_writes: bool = True
     ) -> None:
-        """Waits until there are no problems, except for one of which the runbook says that it
-        stays.
+        """Waits until `quorate status` reports no problem except `allowed_problem`, which the
+        runbook must mention. With `takes_writes`, it then checks that a write succeeds.
         """
-        allowed = {self.runbook.require_mention(allowed_problem)} if allowed_problem else set()
+        allowed_problems = (
+            {self.runbook.require_mention(allowed_problem)} if allowed_problem else set()
+        )
 
         def is_healthy() -> bool:
-            printed = self.try_shell("quorate status -w json").stdout
-            if not printed:
+            status_json = self.try_shell("quorate status -w json").stdout
+            if not status_json:
                 return False
 
-            status = json.loads(printed)
+            status = json.loads(status_json)
             # The allowed problem may leave a member unhealthy.
-            is_whole = status["voters"] == voters and all(
-                member["health"] == "healthy" or allowed for member in status["members"]
+            are_members_healthy = status["voters"] == voters and all(
+                member["health"] == "healthy" or allowed_problems for member in status["members"]
             )
             self._last_output = json.dumps([status["summary"], status["problems"]], indent=1)
-            return is_whole and {problem.get("code") for problem in status["problems"]} <= allowed
+            return (
+                are_members_healthy
+                and {problem.get("code") for problem in status["problems"]} <= allowed_problems
+            )
 
         self.wait("`quorate status` has no problems", is_healthy)
         if takes_writes:
             self.run_shell("quorate put drill done")
 
-    def _blamed(self, code: str) -> set[str]:
+    def _culprit_names(self, code: str) -> set[str]:
         status = json.loads(
             self.try_shell("quorate status -w json").stdout or '{"members": [], "problems": []}'
         )
@@ -222,7 +231,7 @@ class Drill:
             for culprit in problem["culprits"]
         }
 
-    def _record(self) -> None:
+    def _append_to_transcript(self) -> None:
         with (self.folder / "operator.log").open("a") as transcript:
             transcript.write(f"{self._last_output}\n")
 

@@ -8,7 +8,9 @@ import unittest
 
 from kube.history import Event, History, Outcome, Read, State, Write
 
-FIRST, LATE, LAST = State(1, 0, 11), State(2, 1, 15), State(3, 4, 20)
+FIRST = State(count=1, attempt=0, revision=11)
+DELAYED = State(count=2, attempt=1, revision=15)
+LAST = State(count=3, attempt=4, revision=20)
 
 
 def valid_history():
@@ -17,15 +19,22 @@ def valid_history():
     Another is never executed.
     """
     writes = [
-        Write(Outcome.ACKNOWLEDGED, 1, FIRST),
-        Write(Outcome.UNKNOWN, 2),
-        Write(Outcome.CONFLICT, 3),
-        Write(Outcome.UNKNOWN, 4),
-        Write(Outcome.ACKNOWLEDGED, 8, LAST),
+        Write(Outcome.ACKNOWLEDGED, ended_at=1, result=FIRST),
+        Write(Outcome.UNKNOWN, ended_at=2),
+        Write(Outcome.CONFLICT, ended_at=3),
+        Write(Outcome.UNKNOWN, ended_at=4),
+        Write(Outcome.ACKNOWLEDGED, ended_at=8, result=LAST),
     ]
-    reads = [Read(FIRST, known=FIRST), Read(LATE, known=FIRST), Read(LAST, known=LAST)]
+    reads = [
+        Read(FIRST, previous_state=FIRST),
+        Read(DELAYED, previous_state=FIRST),
+        Read(LAST, previous_state=LAST),
+    ]
     return History(
-        State(0, -1, 10), writes, reads, [Event(FIRST, 0.9), Event(LATE, 2.5), Event(LAST, 10)]
+        State(count=0, attempt=-1, revision=10),
+        writes,
+        reads,
+        [Event(FIRST, arrived_at=0.9), Event(DELAYED, arrived_at=2.5), Event(LAST, arrived_at=10)],
     )
 
 
@@ -35,47 +44,56 @@ class Violations(unittest.TestCase):
 
     def with_events(self, *states):
         history = valid_history()
-        history.events = [Event(state, 0) for state in states]
+        history.events = [Event(state, arrived_at=0) for state in states]
         return history
 
     def test_a_write_with_an_unknown_outcome_may_be_executed_or_not(self):
         self.assertEqual(valid_history().violations(), [])
 
     def test_a_missed_repeated_or_swapped_event_is_a_violation(self):
-        for states in [(FIRST, LAST), (FIRST, LATE, LATE, LAST), (LATE, FIRST, LAST)]:
+        for states in [(FIRST, LAST), (FIRST, DELAYED, DELAYED, LAST), (DELAYED, FIRST, LAST)]:
             self.assert_finds(self.with_events(*states), "missed, repeated or out of order")
 
     def test_a_write_that_is_executed_twice_is_a_violation(self):
         self.assert_finds(
-            self.with_events(FIRST, LATE, LAST, State(4, 4, 21)), "missed, repeated or out of order"
+            self.with_events(FIRST, DELAYED, LAST, State(count=4, attempt=4, revision=21)),
+            "missed, repeated or out of order",
         )
 
     def test_an_acknowledged_write_that_another_one_replaces_is_a_violation(self):
         history = valid_history()
-        history.writes[1] = Write(Outcome.ACKNOWLEDGED, 2, LATE)
-        history.events[1] = Event(State(2, 3, 15), 0)
+        history.writes[1] = Write(Outcome.ACKNOWLEDGED, ended_at=2, result=DELAYED)
+        history.events[1] = Event(State(count=2, attempt=3, revision=15), arrived_at=0)
         self.assert_finds(history, "an acknowledged write has no event")
 
     def test_a_rejected_write_that_is_executed_is_a_violation(self):
-        self.assert_finds(self.with_events(FIRST, State(2, 2, 15), LAST), "rejected, but executed")
+        self.assert_finds(
+            self.with_events(FIRST, State(count=2, attempt=2, revision=15), LAST),
+            "rejected, but executed",
+        )
 
     def test_an_event_without_a_write_is_a_violation(self):
-        self.assert_finds(self.with_events(FIRST, LATE, LAST, State(4, 5, 21)), "nobody wrote")
+        self.assert_finds(
+            self.with_events(FIRST, DELAYED, LAST, State(count=4, attempt=5, revision=21)),
+            "nobody wrote",
+        )
 
     def test_a_stale_read_is_a_violation(self):
         history = valid_history()
-        history.reads.append(Read(LATE, known=LAST))
+        history.reads.append(Read(DELAYED, previous_state=LAST))
         self.assert_finds(history, "went back")
 
     def test_a_read_of_a_write_that_is_lost_later_is_a_violation(self):
         history = valid_history()
-        history.reads.append(Read(State(3, 3, 18), known=LATE))
+        history.reads.append(Read(State(count=3, attempt=3, revision=18), previous_state=DELAYED))
         self.assert_finds(history, "a state that was read has no event")
 
 
 class Figures(unittest.TestCase):
     def test_a_pause_spans_failed_writes_and_the_start_of_the_fault(self):
-        self.assertEqual([valid_history().longest_pause(since) for since in (0, 5, 9)], [7, 7, 0])
+        self.assertEqual(
+            [valid_history().longest_write_pause(since) for since in (0, 5, 9)], [7, 7, 0]
+        )
 
     def test_a_delay_counts_from_the_acknowledgement(self):
-        self.assertEqual([valid_history().longest_delay(since) for since in (0, 11)], [2, 0])
+        self.assertEqual([valid_history().longest_event_delay(since) for since in (0, 11)], [2, 0])

@@ -11,17 +11,17 @@ class ResultsTest(unittest.TestCase):
     def test_a_later_run_replaces_only_what_it_measures_again(self) -> None:
         with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stderr(io.StringIO()):
             file = Path(folder, "results.json")
-            first = Results(file, adds=True)
+            first = Results(file, keeps_saved_figures=True)
             # The keys name the systems being compared. "this" is the build of this tree.
             first.titles = {"etcd": "etcd", "this": "Quorate"}
-            first.add("put", "rate", "etcd", 400)
+            first.add(row="put", title="rate", system="etcd", value=400)
             first.add("put", "rate", "this", 600)
             first.add("put", "errors", "this", 1)
             first.add("leases", "written", "etcd", 0)
             first.add("leases", "written", "this", 0.5)
 
-            later = Results(file, adds=True)
-            later.forget("put", "this")
+            later = Results(file, keeps_saved_figures=True)
+            later.remove_figures(row="put", system="this")
             later.add("put", "rate", "this", 1000)
 
             self.assertEqual(
@@ -33,4 +33,4 @@ class ResultsTest(unittest.TestCase):
                     "| leases | written | 0 | 0.500 |  |",
                 ],
             )
-            self.assertEqual(Results(file, adds=False).rows, {})
+            self.assertEqual(Results(file, keeps_saved_figures=False).rows, {})

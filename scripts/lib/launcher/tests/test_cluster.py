@@ -23,7 +23,7 @@ class Commands(unittest.TestCase):
     def test_a_change_replaces_a_flag(self) -> None:
         # A change is a flag for one start of a node, which overrides its usual flags.
         cluster = self.cluster()
-        command = cluster.command_of(cluster.nodes[1], membership.EXISTING)
+        command = cluster.command_of(cluster.nodes[1], membership.EXISTING_CLUSTER_FLAGS)
         expected = [
             "--initial-cluster=n1=http://127.0.0.1:21080,n2=http://127.0.0.1:22080",
             "--initial-cluster-state=existing",
@@ -41,13 +41,13 @@ class Commands(unittest.TestCase):
         self.assertNotIn("--initial-cluster", command)
 
     def test_a_client_gets_its_certificate_and_can_avoid_a_node(self) -> None:
-        cluster = self.cluster(Credentials(Path("a"), Path("b"), Path("c")))
+        cluster = self.cluster(Credentials(ca=Path("a"), cert=Path("b"), key=Path("c")))
         expected = ["--endpoints=https://127.0.0.1:22079", "--cacert=a", "--cert=b", "--key=c"]
         self.assertEqual(cluster.client_flags(without=cluster.nodes[0]), expected)
 
 
 class FailedStarts(unittest.TestCase):
-    def cluster(self, processes: Processes, script: str) -> Cluster:
+    def cluster_running(self, processes: Processes, script: str) -> Cluster:
         return Cluster(
             processes,
             ["sh", "-c", script],
@@ -56,7 +56,7 @@ class FailedStarts(unittest.TestCase):
 
     def test_nothing_starts_if_a_port_is_taken(self) -> None:
         with temporary_processes("test") as processes:
-            cluster = self.cluster(processes, "true")
+            cluster = self.cluster_running(processes, "true")
             port = cluster.nodes[1].peer_port
             with socket.create_server((HOST, port)):
                 self.assertRaisesRegex(Failure, f"cannot use port {port}", cluster.start)
@@ -67,7 +67,7 @@ class FailedStarts(unittest.TestCase):
             self.assertRaisesRegex(
                 Failure,
                 "exited with code 3:\nno disk",
-                self.cluster(processes, "echo no disk; exit 3").start,
+                self.cluster_running(processes, "echo no disk; exit 3").start,
             )
 
     def test_nodes_that_hang_are_not_left_behind(self) -> None:
@@ -75,7 +75,7 @@ class FailedStarts(unittest.TestCase):
             self.assertRaisesRegex(WaitTimeout, "until a is ready"),
             temporary_processes("test") as processes,
         ):
-            cluster = self.cluster(processes, "exec sleep 600")
+            cluster = self.cluster_running(processes, "exec sleep 600")
             cluster.start_seconds_max = 0
             cluster.start()
         self.assertTrue(all(node.process.has_exited() for node in cluster.nodes))

@@ -12,15 +12,16 @@ from launcher.processes import ROOT, Failure, output_of, temporary_folder
 class Releases(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = self.enterContext(temporary_folder("test"))
-        self.shell(
+        self.run_in_repository(
             "git init && git config user.name test && git config user.email test@example.com"
         )
-        self.shell(
+        self.run_in_repository(
             "git commit --allow-empty -m release && git tag -a v0.1.5 -m release && "
             "git commit --allow-empty -m later"
         )
 
-    def shell(self, script: str) -> str:
+    def run_in_repository(self, script: str) -> str:
+        """Runs a shell script in the new repository, with the functions of lib-cluster.sh."""
         command = [
             "bash",
             "-c",
@@ -38,17 +39,22 @@ class Releases(unittest.TestCase):
             "0.1.3": "199d55c",
             "0.1.4": "18f3d5f",
         }.items():
-            self.assertRegex(self.shell(f"revision_of {release}"), f"^{commit}[0-9a-f]{{33}}$")
+            self.assertRegex(
+                self.run_in_repository(f"revision_of {release}"), f"^{commit}[0-9a-f]{{33}}$"
+            )
 
     def test_a_release_shares_the_build_of_its_tag_and_its_commit(self) -> None:
-        commit = self.shell("git rev-parse --short=12 HEAD~")
+        commit = self.run_in_repository("git rev-parse --short=12 HEAD~")
         binary = self.folder / f"target/revisions/quorate-{commit}-dist"
         binary.parent.mkdir(parents=True)
         binary.touch(mode=0o755)
         for name in ("0.1.5", "v0.1.5", "HEAD~", commit):
-            self.assertEqual(self.shell(f"binary_of {name}"), str(binary))
+            self.assertEqual(self.run_in_repository(f"binary_of {name}"), str(binary))
 
     def test_an_unknown_release_is_refused(self) -> None:
         self.assertRaisesRegex(
-            Failure, "there is no release or revision 0.1.6", self.shell, "binary_of 0.1.6"
+            Failure,
+            "there is no release or revision 0.1.6",
+            self.run_in_repository,
+            "binary_of 0.1.6",
         )

@@ -13,25 +13,31 @@ from launcher.verdict import Verdict
 from nightly import journal, report
 from nightly.execution import execute
 from nightly.journal import Journal, SectionRecord
-from nightly.main import BUDGET_SECONDS, parse_budget
+from nightly.main import DEFAULT_BUDGET_SECONDS, parse_budget
 from nightly.model import Section, SectionContext, Step, StepResult
 from nightly.schedule import Schedule
 from nightly.sections import SECTIONS, TESTS_PER_STEP, split_into_batches
 
 
-def listed(name, length, preparation=()):
+def fixed_section(name, step_count, preparation=()):
     return Section(
         name,
-        "",
-        1,
-        "drills",
-        lambda _: [Step(str(index), []) for index in range(length)],
-        preparation,
+        description="",
+        budget_minutes=1,
+        unit="drills",
+        steps=lambda _: [Step(str(index), []) for index in range(step_count)],
+        preparation=preparation,
     )
 
 
-def endless(name):
-    return Section(name, "", 1, "seeds", lambda _: (Step(str(index), []) for index in count()))
+def endless_section(name):
+    return Section(
+        name,
+        description="",
+        budget_minutes=1,
+        unit="seeds",
+        steps=lambda _: (Step(str(index), []) for index in count()),
+    )
 
 
 class Scheduling(unittest.TestCase):
@@ -43,87 +49,117 @@ class Scheduling(unittest.TestCase):
         self.interrupted_at = None
 
     def execute(self, context, step):
+        """Pretends to run a step, which always takes 10 s."""
         name = f"{context.section}/{step.name}"
         if name == self.interrupted_at:
             raise SystemExit
         self.executed.append(name)
-        return StepResult(step.name, 1, 10, ["broken"] if name in self.failing else [])
-
-    def run_sections(self, sections, seconds, is_complete=False):
-        """Resumes the saved run, if there is one."""
-        new = Journal(
-            "code", 1, None, seconds, {section.name: SectionRecord() for section in sections}
+        return StepResult(
+            step.name, amount=1, seconds=10, failures=["broken"] if name in self.failing else []
         )
-        run = journal.load(self.path) if self.path.exists() else new
-        run.budget_seconds = seconds
+
+    def run_sections(self, sections, budget_seconds, finishes_fixed_lists=False):
+        """Resumes the saved run, if there is one."""
+        new_run = Journal(
+            code="code",
+            seed=1,
+            plant=None,
+            budget_seconds=budget_seconds,
+            sections={section.name: SectionRecord() for section in sections},
+        )
+        run = journal.load(self.path) if self.path.exists() else new_run
+        run.budget_seconds = budget_seconds
 
         schedule = Schedule(
-            run, self.folder, is_complete, self.execute, lambda: run.save(self.path)
+            run, self.folder, finishes_fixed_lists, self.execute, lambda: run.save(self.path)
         )
         schedule.run(sections)
         return run
 
     def test_unused_time_passes_on_to_later_sections(self):
-        run = self.run_sections([listed("a", 1), endless("b"), endless("c")], 90)
+        run = self.run_sections(
+            [fixed_section("a", step_count=1), endless_section("b"), endless_section("c")],
+            budget_seconds=90,
+        )
         self.assertEqual([record.amount for record in run.sections.values()], [1, 4, 4])
         self.assertEqual(report.verdict(run), Verdict.PASSED)
 
     def test_the_table_shows_how_much_of_a_list_has_run(self):
-        sections = [listed("a", 9), endless("b")]
-        self.assertIn("| 2 of 9 drills |", report.table(self.run_sections(sections, 40), sections))
+        sections = [fixed_section("a", step_count=9), endless_section("b")]
+        self.assertIn(
+            "| 2 of 9 drills |",
+            report.table(self.run_sections(sections, budget_seconds=40), sections),
+        )
 
     def test_a_section_that_the_budget_does_not_reach_is_no_pass(self):
-        sections = [listed("a", 1), endless("b")]
-        self.assertEqual(report.verdict(self.run_sections(sections, 5)), Verdict.UNDECIDED)
-        self.assertEqual(report.verdict(self.run_sections(sections, 20)), Verdict.PASSED)
+        sections = [fixed_section("a", step_count=1), endless_section("b")]
+        self.assertEqual(
+            report.verdict(self.run_sections(sections, budget_seconds=5)), Verdict.UNDECIDED
+        )
+        self.assertEqual(
+            report.verdict(self.run_sections(sections, budget_seconds=20)), Verdict.PASSED
+        )
         self.assertEqual(self.executed, ["a/0", "b/0"])
 
     def test_a_complete_run_ignores_the_budget_for_lists(self):
-        self.run_sections([listed("a", 3), endless("b")], 5, is_complete=True)
+        self.run_sections(
+            [fixed_section("a", step_count=3), endless_section("b")],
+            budget_seconds=5,
+            finishes_fixed_lists=True,
+        )
         self.assertEqual(self.executed, ["a/0", "a/1", "a/2", "b/0"])
 
     def test_a_resumed_run_repeats_no_step_and_keeps_its_failures(self):
-        sections = [listed("a", 2), endless("b")]
+        sections = [fixed_section("a", step_count=2), endless_section("b")]
         self.failing = {"a/0"}
         self.interrupted_at = "b/1"
-        self.assertRaises(SystemExit, self.run_sections, sections, 50)
+        self.assertRaises(SystemExit, self.run_sections, sections, budget_seconds=50)
 
         self.failing = set()
         self.interrupted_at = None
-        self.assertEqual(report.verdict(self.run_sections(sections, 50)), Verdict.FAILED)
+        self.assertEqual(
+            report.verdict(self.run_sections(sections, budget_seconds=50)), Verdict.FAILED
+        )
         self.assertEqual(self.executed, ["a/0", "a/1", "b/0", "b/1", "b/2"])
 
     def test_a_failed_preparation_fails_its_section_until_it_succeeds(self):
-        sections = [listed("a", 1, ["build"])]
+        sections = [fixed_section("a", step_count=1, preparation=["build"])]
         self.failing = {"a/preparation"}
-        self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.FAILED)
+        self.assertEqual(
+            report.verdict(self.run_sections(sections, budget_seconds=10)), Verdict.FAILED
+        )
 
         self.failing = set()
-        self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.PASSED)
+        self.assertEqual(
+            report.verdict(self.run_sections(sections, budget_seconds=10)), Verdict.PASSED
+        )
         self.assertEqual(self.executed, ["a/preparation", "a/preparation", "a/0"])
 
     def test_a_run_that_misses_its_planted_mistake_is_no_pass(self):
-        run = self.run_sections([endless("a")], 10)
+        run = self.run_sections([endless_section("a")], budget_seconds=10)
         # Names a deliberate bug, which the run is expected to find.
         run.plant = "range-torn"
         self.assertEqual(report.verdict(run), Verdict.UNDECIDED)
         self.assertIn("range-torn", report.conclusion(run))
 
     def test_the_shares_add_up_to_the_default_budget(self):
-        self.assertEqual(60 * sum(section.minutes for section in SECTIONS), BUDGET_SECONDS)
+        self.assertEqual(
+            60 * sum(section.budget_minutes for section in SECTIONS), DEFAULT_BUDGET_SECONDS
+        )
 
 
 class Results(unittest.TestCase):
     def run_step(self, command, amount=1):
         folder = self.enterContext(temporary_folder("test"))
         return execute(
-            SectionContext("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount)
+            SectionContext("test", run_seed=1, folder=folder, plant=None, seconds_left=lambda: 1),
+            Step("step", command, amount=amount),
         )
 
     def test_a_failure_names_its_seeds(self):
         result = self.run_step(
             ["sh", "-c", "echo 'seed 7: a write is lost'; echo '12 seeds, 1 failed; more'; exit 1"],
-            None,
+            amount=None,
         )
         self.assertEqual(result.amount, 12)
         self.assertEqual(result.failures[1:], ["seed 7: a write is lost"])
@@ -135,17 +171,17 @@ class Results(unittest.TestCase):
     def test_a_step_that_has_done_nothing_fails(self):
         self.assertIn(
             "has not reported any work",
-            self.run_step(["echo", "0 seeds, 0 failed"], None).failures[0],
+            self.run_step(["echo", "0 seeds, 0 failed"], amount=None).failures[0],
         )
 
 
 class Batches(unittest.TestCase):
     def test_a_test_in_containers_runs_alone(self):
         others = [f"test(=console::{index})" for index in range(TESTS_PER_STEP + 1)]
-        contained = "test(=containers::chaos)"
+        container_test = "test(=containers::chaos)"
         self.assertEqual(
-            split_into_batches([others[0], contained, *others[1:]]),
-            [others[:-1], [contained], others[-1:]],
+            split_into_batches([others[0], container_test, *others[1:]]),
+            [others[:-1], [container_test], others[-1:]],
         )
 
 

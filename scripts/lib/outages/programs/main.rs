@@ -15,7 +15,7 @@ const USES: &str = "read range-stream write read-txn write-txn lease watch first
 const CUES: [&str; 3] = ["before", "during", "after"];
 const EXISTING_KEY: &str = "/existing";
 const LEASE_TTL_SECONDS: i64 = 300;
-const POLL: Duration = Duration::from_millis(100);
+const CUE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn main() {
     println!("uses: {USES}");
@@ -44,7 +44,8 @@ async fn run_use(name: &str) -> Outcome {
     let lock_name = format!("/locks/etcd-client-{name}");
     match name {
         "watch" | "first-event" => {
-            watch(client, format!("{lock_name}/key"), name == "watch").await?
+            let skips_empty_responses = name == "watch";
+            watch(client, format!("{lock_name}/key"), skips_empty_responses).await?
         }
         "lock" => {
             let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
@@ -56,10 +57,10 @@ async fn run_use(name: &str) -> Outcome {
             let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
             client.campaign(lock_name, "candidate", lease).await?;
         }
-        "lease" => renew(client, name).await?,
+        "lease" => renew_lease_on_cues(client, name).await?,
         _ => {
             for cue in CUES {
-                on_cue(name, cue, call(&mut client, name, cue)).await?;
+                call_on_cue(name, cue, call_and_check(&mut client, name, cue)).await?;
             }
         }
     }
@@ -67,9 +68,9 @@ async fn run_use(name: &str) -> Outcome {
 }
 
 /// Makes the one call that the use `name` makes at each cue, and checks its response.
-async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
+async fn call_and_check(client: &mut Client, name: &str, cue: &str) -> Outcome {
     let key = format!("/writes/etcd-client-{name}/{cue}");
-    let is_right = match name {
+    let is_expected = match name {
         "range-stream" if !env::var("HAS_RANGE_STREAM")?.is_empty() => {
             let mut stream = client.kv_client().get_stream(EXISTING_KEY, None).await?;
             let mut keys = 0;
@@ -98,7 +99,7 @@ async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
         "status" => !client.status().await?.version().is_empty(),
         _ => return Err(format!("{name} is not a use").into()),
     };
-    check_response(is_right)?;
+    check_response(is_expected)?;
 
     if matches!(name, "write" | "write-txn") {
         println!("@ {name} wrote {key}");
@@ -121,7 +122,7 @@ async fn watch(mut client: Client, key: String, skips_empty_responses: bool) -> 
     Err("the watch has ended".into())
 }
 
-async fn renew(mut client: Client, name: &str) -> Outcome {
+async fn renew_lease_on_cues(mut client: Client, name: &str) -> Outcome {
     let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
     let (mut keeper, mut stream) = client.lease_keep_alive(lease).await?;
 
@@ -135,20 +136,20 @@ async fn renew(mut client: Client, name: &str) -> Outcome {
                     .is_some_and(|response| response.ttl() > 0),
             )
         };
-        on_cue(name, cue, renewal).await?;
+        call_on_cue(name, cue, renewal).await?;
     }
     Ok(())
 }
 
-fn check_response(is_right: bool) -> Outcome {
-    if is_right {
+fn check_response(is_expected: bool) -> Outcome {
+    if is_expected {
         Ok(())
     } else {
         Err("wrong response".into())
     }
 }
 
-async fn on_cue(name: &str, cue: &str, call: impl Future<Output = Outcome>) -> Outcome {
+async fn call_on_cue(name: &str, cue: &str, call: impl Future<Output = Outcome>) -> Outcome {
     wait_for_cue(cue).await?;
     println!("@ {name} calls {cue}");
     call.await?;
@@ -159,7 +160,7 @@ async fn on_cue(name: &str, cue: &str, call: impl Future<Output = Outcome>) -> O
 async fn wait_for_cue(cue: &str) -> Outcome {
     let file = format!("{}.{cue}", env::var("CUES")?);
     while !Path::new(&file).exists() {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(CUE_POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ from itertools import count
 from typing import Any
 
 CLIENT = os.environ["CLIENT"]
-CUES = os.environ["CUES"]
+CUE_FILE_PREFIX = os.environ["CUES"]
 ENDPOINT = os.environ["ENDPOINT"]
 HOST, PORT = ENDPOINT.split(":")
 # These four are only set for a cluster with TLS and users.
@@ -42,11 +42,11 @@ CALL_SPREAD_SECONDS = 1
 TURN_SECONDS_MAX = 10
 WRITE_PAUSE_SECONDS_MAX = 0.2
 # Without this option, all channels of grpcio in a process share one connection.
-OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
+SEPARATE_CONNECTION_OPTIONS = [("grpc.use_local_subchannel_pool", 1)]
 # The uses whose calls need the root role.
 ROOT_USES = {"auth-status", "auth-read", "member-update", "status", "alarms", "hash", "snapshot"}
 
-_turn = threading.Lock()
+_turn_lock = threading.Lock()
 _cues = {name: threading.Event() for name in ["before", "fault", "during", "after"]}
 
 
@@ -56,11 +56,11 @@ class UseFailed(Exception):
 
 @dataclass(frozen=True)
 class Use:
-    """The methods that take a call return true if the use has survived."""
+    """One running use. The methods that take a call return whether the use survived the outage."""
 
     name: str
     # Its place among the client's uses, from 0 to 1, by which their starts and calls are staggered.
-    position: float
+    stagger_fraction: float
 
     @property
     def user(self) -> str:
@@ -86,7 +86,7 @@ class Use:
             _cues[cue].wait()
             self.report("calls", cue)
             if cue == "during":
-                time.sleep(self.position * CALL_SPREAD_SECONDS)
+                time.sleep(self.stagger_fraction * CALL_SPREAD_SECONDS)
                 response = call()
             else:
                 response = _call_in_turn(call)
@@ -114,13 +114,17 @@ class Use:
         return self.call_on_cues(lambda: self._write(put, next(numbers)))
 
     def keep_writing(self, put: Callable[[str], object]) -> bool:
-        """Gives the fault writes to interrupt. Only their effects are checked, so they may fail."""
-        if not self.call_on_cues(lambda: self._write(put, 0), ["before"]):
+        """Writes continuously from the cue `fault` on, so that the fault interrupts some writes.
+
+        These writes may fail, because only their effects on the store are checked.
+        """
+        if not self.call_on_cues(lambda: self._write(put, number=0), ["before"]):
             return False
 
         _cues["fault"].wait()
         number = 1
-        # The pause grows to save CPU time once the fault has begun.
+        # The pause grows by 1 ms per write: writes are dense when the fault begins, and later cost
+        # little CPU time.
         while not _cues["after"].wait(min(number / 1000, WRITE_PAUSE_SECONDS_MAX)):
             with suppress(Exception):
                 self._write(put, number)
@@ -136,7 +140,7 @@ class Use:
         return True
 
 
-# By name. Each returns something true if it has survived.
+# The function of each use, by name. It returns a true value if the use has survived.
 Uses = dict[str, Callable[[Use], object]]
 # The same for a library, whose uses also get a client.
 LibraryUses = dict[str, Callable[[Use, Any], object]]
@@ -159,14 +163,14 @@ def run(uses: Uses) -> None:
     # Favours the servers. At a much lower priority, TLS handshakes time out on a busy machine.
     os.nice(3)
 
-    names = list(filter(_applies, uses))
+    names = list(filter(_is_applicable, uses))
     os.write(1, f"uses: {' '.join(names)}\n".encode())
     for index, name in enumerate(names):
         use = Use(name, index / len(names))
-        threading.Thread(target=_perform_and_report, args=(use, uses[name]), daemon=True).start()
+        threading.Thread(target=_run_and_report, args=(use, uses[name]), daemon=True).start()
 
     for name, event in _cues.items():
-        while not os.path.exists(f"{CUES}.{name}"):
+        while not os.path.exists(f"{CUE_FILE_PREFIX}.{name}"):
             time.sleep(POLL_SECONDS)
         event.set()
     threading.Event().wait()
@@ -174,40 +178,45 @@ def run(uses: Uses) -> None:
 
 def _call_in_turn(call: Callable[[], object]) -> object:
     """Outside the fault, the uses take turns, so that the load adapts to the machine."""
-    has_turn = _turn.acquire(timeout=TURN_SECONDS_MAX)
+    has_turn = _turn_lock.acquire(timeout=TURN_SECONDS_MAX)
     try:
         return call()
     finally:
         if has_turn:
-            _turn.release()
+            _turn_lock.release()
 
 
-def _applies(name: str) -> bool:
+def _is_applicable(name: str) -> bool:
     """Whether the use runs in this test. `login` and `token` need a cluster with users."""
     # With a short TTL, the tokens of the other uses would expire between two cues.
     if TOKEN_TTL_SECONDS:
         return name == "token"
-    # A change of roles makes concurrent calls fail at random, with "revision of auth store is old".
-    return name not in ["token", "auth-write" if IS_SECURE else "login"]
+    if name == "token":
+        return False
+    if IS_SECURE:
+        # A change of roles makes concurrent calls fail at random, with "revision of auth store is
+        # old".
+        return name != "auth-write"
+    return name != "login"
 
 
-def _perform_and_report(use: Use, perform: Callable[[Use], object]) -> None:
+def _run_and_report(use: Use, perform: Callable[[Use], object]) -> None:
     # The drill compacts the history before it gives the first cue. These two uses begin earlier, so
     # they cannot resume at the revision at which they began.
     if use.name not in ["watch", "lock"]:
         _cues["before"].wait()
-        time.sleep(use.position * START_SPREAD_SECONDS)
+        time.sleep(use.stagger_fraction * START_SPREAD_SECONDS)
 
     try:
         if not perform(use):
             raise UseFailed("wrong response")
     except Exception as error:  # noqa: BLE001 - Every error ends the use, and must be reported.
-        use.report("failed", _describe(error))
+        use.report("failed", _describe_error(error))
     else:
         use.report("survived")
 
 
-def _describe(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """Prefers gRPC's status, which some clients hide behind an exception of their own."""
     for cause in [error, error.__context__]:
         if cause and hasattr(cause, "code") and hasattr(cause, "details"):

@@ -20,17 +20,19 @@ EXISTING_KEY = runner.EXISTING_KEY.encode()
 LOOP = asyncio.new_event_loop()
 
 
-def wait(call: Coroutine[Any, Any, Any]) -> Any:
+def run_blocking(call: Coroutine[Any, Any, Any]) -> Any:
     return asyncio.run_coroutine_threadsafe(call, LOOP).result()
 
 
 def connect(_use: Use) -> Any:
-    return aetcd.Client(runner.HOST, int(runner.PORT), options=dict(runner.OWN_CONNECTION))
+    return aetcd.Client(
+        runner.HOST, int(runner.PORT), options=dict(runner.SEPARATE_CONNECTION_OPTIONS)
+    )
 
 
-def renew(use: Use, client: Any) -> bool:
-    lease = wait(client.lease(LEASE_TTL_SECONDS))
-    return use.call_on_cues(lambda: wait(lease.refresh()).TTL > 0)
+def renew_lease(use: Use, client: Any) -> bool:
+    lease = run_blocking(client.lease(LEASE_TTL_SECONDS))
+    return use.call_on_cues(lambda: run_blocking(lease.refresh()).TTL > 0)
 
 
 async def next_event(client: Any, key: str) -> Any:
@@ -38,13 +40,13 @@ async def next_event(client: Any, key: str) -> Any:
 
 
 USES: runner.LibraryUses = {
-    "read": lambda use, client: use.call_on_cues(lambda: wait(client.get(EXISTING_KEY))),
+    "read": lambda use, client: use.call_on_cues(lambda: run_blocking(client.get(EXISTING_KEY))),
     "write": lambda use, client: use.write_on_cues(
-        lambda key: wait(client.put(key.encode(), b"new"))
+        lambda key: run_blocking(client.put(key.encode(), b"new"))
     ),
-    "lease": renew,
-    "watch": lambda use, client: wait(next_event(client, use.key)),
-    "lock": lambda use, client: wait(
+    "lease": renew_lease,
+    "watch": lambda use, client: run_blocking(next_event(client, use.key)),
+    "lock": lambda use, client: run_blocking(
         client.lock(use.key.encode(), LEASE_TTL_SECONDS).acquire(timeout=None)
     ),
 }

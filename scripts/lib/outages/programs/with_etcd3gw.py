@@ -14,15 +14,15 @@ from . import runner
 from .runner import EXISTING_KEY, LEASE_TTL_SECONDS, Use, UseFailed
 
 etcd3gw = import_module("etcd3gw")
-read_events = etcd3gw.watch._watch
+original_read_events = etcd3gw.watch._watch
 
 
-def encoded(text: str) -> str:
+def to_base64(text: str) -> str:
     return b64encode(text.encode()).decode()
 
 
 def post(client: Any, method: str, **request: object) -> Any:
-    """For the calls that the library has no function for."""
+    """Calls a method of the gateway for which the library has no function."""
     return client.post(client.get_url(method), json=request)
 
 
@@ -43,14 +43,14 @@ def connect(use: Use) -> Any:
     return client
 
 
-def renew(use: Use, client: Any) -> bool:
+def renew_lease(use: Use, client: Any) -> bool:
     lease = client.lease(LEASE_TTL_SECONDS)
     return use.call_on_cues(lambda: lease.refresh() > 0)
 
 
-def acquire(use: Use, client: Any, method: str) -> Any:
+def acquire_with_new_lease(use: Use, client: Any, method: str) -> Any:
     lease = client.lease(LEASE_TTL_SECONDS)
-    return post(client, method, name=encoded(use.lock_name), lease=lease.id)
+    return post(client, method, name=to_base64(use.lock_name), lease=lease.id)
 
 
 def read_events_and_report_end(response: Any, callback: Callable[[object], None]) -> None:
@@ -59,7 +59,7 @@ def read_events_and_report_end(response: Any, callback: Callable[[object], None]
     The library hides the end of a watch, so the use would wait forever, and report no reason.
     """
     try:
-        read_events(response, callback)
+        original_read_events(response, callback)
     except Exception as error:  # noqa: BLE001 - `watch` raises it again.
         callback(error)
     else:
@@ -68,13 +68,14 @@ def read_events_and_report_end(response: Any, callback: Callable[[object], None]
 
 def watch(use: Use, client: Any) -> Any:
     etcd3gw.watch._watch = read_events_and_report_end
-    event = next(client.watch(use.key)[0])
+    events, _cancel = client.watch(use.key)
+    event = next(events)
     if isinstance(event, Exception):
         raise event
     return event
 
 
-READ_TXN = {"success": [{"request_range": {"key": encoded(EXISTING_KEY)}}]}
+READ_TXN = {"success": [{"request_range": {"key": to_base64(EXISTING_KEY)}}]}
 USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)),
     "idle": lambda use, client: use.call_before_and_after_fault(lambda: client.get(EXISTING_KEY)),
@@ -84,10 +85,12 @@ USES: runner.LibraryUses = {
         lambda: client.transaction(READ_TXN)["succeeded"]
     ),
     "write-txn": lambda use, client: use.write_on_cues(lambda key: client.create(key, "new")),
-    "lease": renew,
+    "lease": renew_lease,
     "watch": watch,
-    "lock": lambda use, client: acquire(use, client, "lock/lock")["key"],
-    "election": lambda use, client: acquire(use, client, "election/campaign")["leader"],
+    "lock": lambda use, client: acquire_with_new_lease(use, client, "lock/lock")["key"],
+    "election": lambda use, client: acquire_with_new_lease(use, client, "election/campaign")[
+        "leader"
+    ],
     "login": lambda use, _: use.call_on_cues(lambda: connect(use).get(EXISTING_KEY)),
     "token": lambda use, client: use.call_within_token_ttl(lambda: client.get(EXISTING_KEY)),
     "auth-read": lambda use, client: use.call_on_cues(

@@ -15,7 +15,7 @@ from . import runner
 from .runner import EXISTING_KEY, LEASE_TTL_SECONDS, Use, UseFailed
 
 ETCDCTL = os.environ["ETCDCTL"]
-# Uses that run the same command at each cue, and a part of its output.
+# The uses that run the same command at each cue: the command, and text that its output must have.
 COMMANDS = {
     "read": (f"get {EXISTING_KEY}", EXISTING_KEY),
     "serializable-read": (f"get {EXISTING_KEY} --consistency=s", EXISTING_KEY),
@@ -44,34 +44,41 @@ def stream_etcdctl(use: Use, command: str, stdin: str = "") -> Iterator[str]:
             f"--user={use.user}:{runner.PASSWORD}",
         ]
 
-    with tempfile.TemporaryFile("w+") as source, open(f"{runner.CUES}-{use.name}.log", "a+") as log:
-        source.write(stdin)
-        source.seek(0)
+    with (
+        tempfile.TemporaryFile("w+") as stdin_file,
+        open(f"{runner.CUE_FILE_PREFIX}-{use.name}.log", "a+") as log,
+    ):
+        stdin_file.write(stdin)
+        stdin_file.seek(0)
         # setpriv ends etcdctl together with this thread.
-        words = ["setpriv", "--pdeathsig=KILL", ETCDCTL, *flags, *command.split()]
-        child = subprocess.Popen(words, stdin=source, stdout=subprocess.PIPE, stderr=log, text=True)
+        arguments = ["setpriv", "--pdeathsig=KILL", ETCDCTL, *flags, *command.split()]
+        child = subprocess.Popen(
+            arguments, stdin=stdin_file, stdout=subprocess.PIPE, stderr=log, text=True
+        )
         yield from child.stdout or []
 
         if child.wait():
             log.seek(0)
-            raise UseFailed(log.read().strip().rpartition("\n")[2])
+            _, _, last_line = log.read().strip().rpartition("\n")
+            raise UseFailed(last_line)
 
 
 def run_etcdctl(use: Use, command: str, stdin: str = "") -> str:
     return "".join(stream_etcdctl(use, command, stdin))
 
 
-def grant(use: Use, ttl_seconds: int = LEASE_TTL_SECONDS) -> str:
+def grant_lease(use: Use, ttl_seconds: int = LEASE_TTL_SECONDS) -> str:
+    """Returns the ID from the output "lease ID granted with TTL(…)"."""
     return run_etcdctl(use, f"lease grant {ttl_seconds}").split()[1]
 
 
-def run_command(use: Use) -> bool:
+def run_command_on_cues(use: Use) -> bool:
     command, expected = COMMANDS[use.name]
     return use.call_on_cues(lambda: expected in run_etcdctl(use, command))
 
 
 def keep_alive(use: Use) -> bool:
-    lease = grant(use, int(os.environ["SESSION_TTL_SECONDS"]))
+    lease = grant_lease(use, int(os.environ["SESSION_TTL_SECONDS"]))
     for line in stream_etcdctl(use, f"lease keep-alive {lease}"):
         if "keepalived" not in line:
             raise UseFailed(line)
@@ -82,13 +89,13 @@ def keep_alive(use: Use) -> bool:
 
 
 def read_lease(use: Use) -> bool:
-    lease = grant(use)
+    lease = grant_lease(use)
     return use.call_on_cues(lambda: "remaining" in run_etcdctl(use, f"lease timetolive {lease}"))
 
 
 def revoke_leases(use: Use) -> bool:
     # One for each cue: before, during and after the fault.
-    leases = [grant(use) for _ in range(3)]
+    leases = [grant_lease(use) for _ in range(3)]
     return use.call_on_cues(lambda: "revoked" in run_etcdctl(use, f"lease revoke {leases.pop()}"))
 
 
@@ -104,7 +111,7 @@ def update_member(use: Use) -> bool:
     )
 
 
-def acquire(use: Use, command: str) -> bool:
+def acquire_lock_or_leadership(use: Use, command: str) -> bool:
     """`lock` and `elect` print their key once they have succeeded."""
     return next(stream_etcdctl(use, command)).startswith(use.lock_name)
 
@@ -127,7 +134,7 @@ if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
     COMMANDS["range-stream"] = (f"get {EXISTING_KEY} --stream", EXISTING_KEY)
 
 USES: runner.Uses = {
-    **dict.fromkeys(COMMANDS, run_command),
+    **dict.fromkeys(COMMANDS, run_command_on_cues),
     "write": lambda use: use.write_on_cues(lambda key: "OK" in run_etcdctl(use, f"put {key} new")),
     "read-txn": lambda use: use.call_on_cues(
         lambda: EXISTING_KEY in run_etcdctl(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")
@@ -142,7 +149,9 @@ USES: runner.Uses = {
     "member-update": update_member,
     "watch": lambda use: "DELETE\n" in stream_etcdctl(use, f"watch {use.key}"),
     "first-event": read_first_event,
-    "lock": lambda use: acquire(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}"),
-    "election": lambda use: acquire(use, f"elect {use.lock_name} candidate"),
+    "lock": lambda use: acquire_lock_or_leadership(
+        use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}"
+    ),
+    "election": lambda use: acquire_lock_or_leadership(use, f"elect {use.lock_name} candidate"),
 }
 runner.run(USES)

@@ -28,36 +28,56 @@ def connect(use: Use) -> Any:
     return etcd3.client(
         runner.HOST,
         int(runner.PORT),
-        grpc_options=runner.OWN_CONNECTION,
+        grpc_options=runner.SEPARATE_CONNECTION_OPTIONS,
         **(security if runner.IS_SECURE else {}),
     )
 
 
-def renew(use: Use, client: Any) -> bool:
+def renew_lease(use: Use, client: Any) -> bool:
     lease = client.lease(LEASE_TTL_SECONDS)
     return use.call_on_cues(lambda: lease.refresh()[0].TTL > 0)
 
 
+def read(client: Any) -> Any:
+    value, _metadata = client.get(EXISTING_KEY)
+    return value
+
+
+def read_in_transaction(client: Any) -> Any:
+    _succeeded, responses = client.transaction(
+        compare=[], success=[client.transactions.get(EXISTING_KEY)], failure=[]
+    )
+    return responses[0]
+
+
+def next_event(use: Use, client: Any) -> Any:
+    events, _cancel = client.watch(use.key)
+    return next(events)
+
+
+def event_of_next_response(use: Use, client: Any) -> Any:
+    """Fails if the response has no events, as in a progress notification."""
+    responses, _cancel = client.watch_response(use.key)
+    return next(responses).events[0]
+
+
 USES: runner.LibraryUses = {
-    "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)[0]),
-    "idle": lambda use, client: use.call_before_and_after_fault(
-        lambda: client.get(EXISTING_KEY)[0]
-    ),
+    "read": lambda use, client: use.call_on_cues(lambda: read(client)),
+    "idle": lambda use, client: use.call_before_and_after_fault(lambda: read(client)),
     "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
-    "read-txn": lambda use, client: use.call_on_cues(
-        lambda: client.transaction([], [client.transactions.get(EXISTING_KEY)], [])[1][0]
-    ),
+    "read-txn": lambda use, client: use.call_on_cues(lambda: read_in_transaction(client)),
     "write-txn": lambda use, client: use.write_on_cues(
         lambda key: client.put_if_not_exists(key, "new")
     ),
-    "lease": renew,
-    "watch": lambda use, client: next(client.watch(use.key)[0]),
-    "first-event": lambda use, client: next(client.watch_response(use.key)[0]).events[0],
+    "lease": renew_lease,
+    "watch": next_event,
+    "first-event": event_of_next_response,
+    # The library puts "/locks/" in front of the name to form the key.
     "lock": lambda use, client: client.lock(
         use.key.removeprefix("/locks/"), LEASE_TTL_SECONDS
     ).acquire(timeout=None),
-    "login": lambda use, _: use.call_on_cues(lambda: connect(use).get(EXISTING_KEY)[0]),
-    "token": lambda use, client: use.call_within_token_ttl(lambda: client.get(EXISTING_KEY)[0]),
+    "login": lambda use, _: use.call_on_cues(lambda: read(connect(use))),
+    "token": lambda use, client: use.call_within_token_ttl(lambda: read(client)),
     "members": lambda use, client: use.call_on_cues(lambda: list(client.members)),
     "status": lambda use, client: use.call_on_cues(lambda: client.status().version),
 }

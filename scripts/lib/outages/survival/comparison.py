@@ -31,10 +31,10 @@ class TrialResult:
         return list(self.problems)
 
     def save(self, folder: Path) -> None:
-        """The file appears at once, because another trial may be waiting for it."""
-        draft = folder / f"{RESULT_FILE}.new"
-        draft.write_text(json.dumps(asdict(self), indent=1))
-        draft.rename(folder / RESULT_FILE)
+        """Writes the file atomically, because another trial may be polling for it."""
+        temporary = folder / f"{RESULT_FILE}.new"
+        temporary.write_text(json.dumps(asdict(self), indent=1))
+        temporary.rename(folder / RESULT_FILE)
 
     @staticmethod
     def load(folder: Path) -> "TrialResult | None":
@@ -43,7 +43,10 @@ class TrialResult:
 
 
 def wrong_writes(versions: Mapping[str, int], acknowledged: Iterable[str]) -> list[str]:
-    """Each key was written by a single call, so its version is the number of executions."""
+    """Describes the writes that were repeated or lost.
+
+    Each key was written by a single call, so its version is the number of executions.
+    """
     repeated = [
         f"the write of {key} was executed {version} times"
         for key, version in versions.items()
@@ -72,16 +75,17 @@ def violations(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
     survives on etcd.
     """
     required = required_uses(on_etcd, on_quorate)
-    lost = [
+    # A use that fails without a fault is reported below instead.
+    only_on_etcd = [
         use for use in required if use not in on_quorate.survivors + on_quorate.failed_without_fault
     ]
-    found = [f"{use} survives only on etcd: {on_quorate.problems[use]}" for use in lost]
+    messages = [f"{use} survives only on etcd: {on_quorate.problems[use]}" for use in only_on_etcd]
 
     for store, result in [("etcd", on_etcd), ("Quorate", on_quorate)]:
-        found += [
+        messages += [
             f"{use} fails on {store} without a fault: {result.problems[use]}"
             for use in result.failed_without_fault
         ]
     if not required:
-        found.append("nothing survives on etcd")
-    return on_quorate.wrong_writes + found
+        messages.append("nothing survives on etcd")
+    return on_quorate.wrong_writes + messages

@@ -9,7 +9,7 @@ from typing import Any
 
 from launcher import binaries, membership
 from launcher.client import Client
-from launcher.network import CLIENT_PORT, MEMBERS, ROUTER, Network, address
+from launcher.network import CLIENT_PORT, MEMBER_COUNT, ROUTER_ADDRESS, Network, member_address
 from launcher.node import Credentials, Flags, Node, flag_arguments
 from launcher.processes import Failure, Processes, output_of
 from launcher.site import Site
@@ -18,7 +18,7 @@ PASSWORD = "secret"
 PROBE_PORT = 2381
 STATS_PORT = 8404
 # One outage adds a member.
-MEMBERS_MAX = MEMBERS + 1
+MEMBERS_MAX = MEMBER_COUNT + 1
 GATEWAY_RETRY_SECONDS = 0.2
 # For --untimed, which is meant for a busy machine. There, the TLS handshakes of an unoptimized
 # build take longer than the default timeouts.
@@ -64,7 +64,7 @@ class Deployment(Site):
 
         command = [str(self.etcd)] if is_etcd else [str(self._quorate), "node"]
         super().__init__(
-            processes, command, [f"n{member}" for member in range(MEMBERS)], self.network
+            processes, command, [f"n{member}" for member in range(MEMBER_COUNT)], self.network
         )
 
     def add(self, name: str) -> Node:
@@ -107,21 +107,21 @@ class Deployment(Site):
         self.processes.poll(
             f"{node.name} is added",
             lambda: self._run_etcdctl(command, self.nodes[0]),
-            lambda done: done.returncode == 0,
-            membership.RETRY_SECONDS,
-            self.start_seconds_max,
-            lambda done: f": {done.stderr}",
+            is_final=lambda completed: completed.returncode == 0,
+            poll_seconds=membership.RETRY_SECONDS,
+            seconds_max=self.start_seconds_max,
+            explain=lambda completed: f": {completed.stderr}",
         )
 
-        self.start_node(node, membership.EXISTING)
+        self.start_node(node, membership.EXISTING_CLUSTER_FLAGS)
         return node
 
     def etcdctl(self, command: str, stdin: str = "", node: Node | None = None) -> str:
         """Runs a command that must succeed, as root and without the proxy."""
-        done = self._run_etcdctl(command, node or self.nodes[0], stdin)
-        if done.returncode != 0:
-            raise Failure(f"etcdctl {command} failed: {done.stderr}")
-        return done.stdout
+        completed = self._run_etcdctl(command, node or self.nodes[0], stdin)
+        if completed.returncode != 0:
+            raise Failure(f"etcdctl {command} failed: {completed.stderr}")
+        return completed.stdout
 
     def etcdctl_json(self, command: str) -> Any:
         return json.loads(self.etcdctl(f"{command} --write-out=json"))
@@ -143,20 +143,22 @@ class Deployment(Site):
         return node.metric("etcd_server_is_leader") == 1
 
     def wait_for(self, node: Node) -> None:
-        self._wait_for_health(node.name, node.host, PROBE_PORT, None)
+        self._wait_for_health(node.name, node.host, PROBE_PORT, credentials=None)
 
     def wait_until_listening(self, node: Node) -> None:
-        self.wait_until(f"{node.name} listens", lambda: _listens(node))
+        self.wait_until(f"{node.name} listens", lambda: _is_listening(node))
 
     def wait_until_serving(self) -> None:
         self.wait_until_ready()
         if self.setup.has_proxy:
-            self._wait_for_health("the proxy", ROUTER, CLIENT_PORT, self.credentials)
+            self._wait_for_health("the proxy", ROUTER_ADDRESS, CLIENT_PORT, self.credentials)
 
-    def wait_until_balanced(self) -> None:
-        """Waits until the balancer uses all members. `etcd gateway` never learns of new ones."""
+    def wait_until_balancer_uses_all_members(self) -> None:
+        """Does nothing for `etcd gateway`, which never learns of new members."""
         if self.setup.has_proxy and not self.is_etcd:
-            stats = Client(STATS_PORT, None, self.call_seconds_max, ROUTER)
+            stats = Client(
+                STATS_PORT, tls=None, timeout_seconds=self.call_seconds_max, host=ROUTER_ADDRESS
+            )
             self.wait_until(
                 "the balancer uses all members",
                 lambda: stats.metric("quorate_lb_usable_backends") == len(self.nodes),
@@ -181,15 +183,15 @@ class Deployment(Site):
         if self.setup.is_secure:
             flags |= self._credentials("user-root").flags
 
-        # Within the member's namespace, `restrict_gateway_to` has no effect.
-        words = [
+        # etcdctl runs in the member's network namespace, where `restrict_gateway_to` has no effect.
+        arguments = [
             *self.wrappers[node],
             str(self.etcd.with_name("etcdctl")),
             *flag_arguments(flags),
             *command.split(),
         ]
         return subprocess.run(
-            words,
+            arguments,
             input=stdin,
             capture_output=True,
             text=True,
@@ -209,10 +211,10 @@ class Deployment(Site):
         return {"trusted-ca-file": server.ca, "cert-file": server.cert, "key-file": server.key}
 
     def _create_certificates(self) -> None:
-        hosts = [ROUTER, *map(address, range(MEMBERS_MAX))]
+        hosts = [ROUTER_ADDRESS, *map(member_address, range(MEMBERS_MAX))]
         output_of([self._quorate, "certs", self._certs, "--host", ",".join(hosts)])
 
-        # The hash is the cheapest one, because dozens of clients log in at once.
+        # The bcrypt cost is the lowest possible, because dozens of clients log in at once.
         self.flags |= self._server_flags() | {"client-cert-auth": "true", "bcrypt-cost": 4}
         if self._is_timed:
             self.flags |= {
@@ -234,7 +236,7 @@ class Deployment(Site):
         self.etcdctl("auth enable")
 
     def _start_proxy(self) -> None:
-        listen = f"{ROUTER}:{CLIENT_PORT}"
+        listen = f"{ROUTER_ADDRESS}:{CLIENT_PORT}"
         if self.is_etcd:
             flags: Flags = {
                 "listen-addr": listen,
@@ -246,7 +248,7 @@ class Deployment(Site):
 
         flags = {
             "listen-client": listen,
-            "listen-stats": f"{ROUTER}:{STATS_PORT}",
+            "listen-stats": f"{ROUTER_ADDRESS}:{STATS_PORT}",
             "seed": self.endpoints,
         }
         if not self._is_timed:
@@ -257,6 +259,6 @@ class Deployment(Site):
         self.processes.start("balancer", self._quorate, "balancer", *flag_arguments(flags))
 
 
-def _listens(node: Node) -> bool:
+def _is_listening(node: Node) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex((node.host, node.client_port)) == 0

@@ -13,8 +13,8 @@ from launcher.verdict import Violation, table
 
 from . import comparison
 from .comparison import TrialResult
-from .programs import LIBRARY
-from .scenarios import applies
+from .programs import SCRIPTS_LIB_DIR
+from .scenarios import can_run_in_setup
 from .trial import STORES, Trial
 
 
@@ -25,8 +25,8 @@ class Matrix:
     clients: list[str]
     # False with --untimed, which lengthens the timeouts for a busy machine.
     is_timed: bool
-    # The directory of the installed clients.
-    installed: Path
+    # The directory in which the clients are installed.
+    clients_dir: Path
     out: Path
 
     def trials(self) -> list[Trial]:
@@ -34,15 +34,15 @@ class Matrix:
             Trial(setup, outage, store)
             for outage in self.outages
             for setup in self.setups
-            if applies(outage, setup)
+            if can_run_in_setup(outage, setup)
             for store in STORES
         ]
 
-    def reuse_etcd_results(self, earlier: Path) -> None:
-        if not earlier.is_dir():
-            raise Failure(f"{earlier} is not a directory")
+    def reuse_etcd_results(self, earlier_out: Path) -> None:
+        if not earlier_out.is_dir():
+            raise Failure(f"{earlier_out} is not a directory")
         for trial in self.trials():
-            if trial.store == "etcd" and (result := TrialResult.load(earlier / trial.name)):
+            if trial.store == "etcd" and (result := TrialResult.load(earlier_out / trial.name)):
                 (self.out / trial.name).mkdir()
                 result.save(self.out / trial.name)
 
@@ -61,8 +61,8 @@ class Matrix:
             for trial in [trial for trial, process in running.items() if process.has_exited()]:
                 self._report_end(trial, running.pop(trial))
 
-    def judge(self) -> None:
-        """Prints the table. A violation outweighs a trial that has no result."""
+    def print_and_check_results(self) -> None:
+        """Prints the table. Raises for any violation, or else for any missing result."""
         rows = {outage: [outage] for outage in self.outages}
         violations = []
         for outage, row in rows.items():
@@ -75,9 +75,9 @@ class Matrix:
                         f"{setup}, {outage}: {text}"
                         for text in comparison.violations(on_etcd, on_quorate)
                     ]
-                    row.append(_cell(on_etcd, on_quorate))
+                    row.append(_table_cell(on_etcd, on_quorate))
                 else:
-                    row.append("no result" if applies(outage, setup) else "")
+                    row.append("no result" if can_run_in_setup(outage, setup) else "")
 
         version = binaries.version_of_etcd(binaries.etcd())
         print(f"How many of the uses that survive on etcd {version} also survive on Quorate:\n")
@@ -95,12 +95,12 @@ class Matrix:
         (self.out / trial.name).mkdir()
         process = processes.add(trial.name)
         process.log = self.out / trial.name / "trial.log"
-        process.env["PYTHONPATH"] = str(LIBRARY)
+        process.env["PYTHONPATH"] = str(SCRIPTS_LIB_DIR)
 
         arguments = [
             trial.name,
             str(self.out),
-            str(self.installed),
+            str(self.clients_dir),
             "timed" if self.is_timed else "untimed",
             *self.clients,
         ]
@@ -126,7 +126,7 @@ class Matrix:
             log_progress(f"{trial.name} has no result:\n{process.log.read_text(errors='replace')}")
 
 
-def _cell(on_etcd: TrialResult, on_quorate: TrialResult) -> str:
+def _table_cell(on_etcd: TrialResult, on_quorate: TrialResult) -> str:
     """How many of the uses that survive on etcd also survive on Quorate."""
     required = comparison.required_uses(on_etcd, on_quorate)
     return f"{sum(use in on_quorate.survivors for use in required)} of {len(required)}"

@@ -9,33 +9,35 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from launcher.network import CLIENT_PORT, ROUTER
+from launcher.network import CLIENT_PORT, ROUTER_ADDRESS
 from launcher.node import Node
 from launcher.processes import ROOT, Process, log_progress, output_of
 
 from . import comparison
 from .deployment import PASSWORD, Deployment
 
-LIBRARY = ROOT / "scripts/lib"
+SCRIPTS_LIB_DIR = ROOT / "scripts/lib"
 RUST_CLIENT = "etcd-client"
 CLIENTS = ["etcdctl", "grpcio", "python-etcd3", "aetcd", "etcd3gw", RUST_CLIENT]
 CLIENTS_WITHOUT_TLS = ["aetcd", RUST_CLIENT]
-# These uses wait until their key is deleted. The first ones begin before a compaction, so they
-# cannot resume where they began.
-WAITING_SINCE_COMPACTED = ["watch", "lock"]
-WAITING = [*WAITING_SINCE_COMPACTED, "first-event", "election"]
+# Blocking uses wait until their key is deleted. The first two begin before a compaction, so they
+# cannot resume at the revision at which they began.
+BLOCKING_USES_BEFORE_COMPACTION = ["watch", "lock"]
+BLOCKING_USES = [*BLOCKING_USES_BEFORE_COMPACTION, "first-event", "election"]
 
 
 def install(clients: Collection[str]) -> Path:
     options = [] if RUST_CLIENT in clients else ["--without-rust"]
-    return Path(output_of([LIBRARY / "outages/programs/install", *options]).splitlines()[-1])
+    return Path(
+        output_of([SCRIPTS_LIB_DIR / "outages/programs/install", *options]).splitlines()[-1]
+    )
 
 
 @dataclass
 class UseState:
     name: str
     # The cue of the call that is in progress.
-    calling: str | None = None
+    pending_cue: str | None = None
     was_served: bool = False
     has_ended: bool = False
     # None if the use has survived. The default stays if it never reports its end.
@@ -44,20 +46,20 @@ class UseState:
 
     def record(self, event: str, detail: str) -> None:
         if event == "calls":
-            self.calling = detail
+            self.pending_cue = detail
         elif event == "served":
-            self.calling = None
+            self.pending_cue = None
             self.was_served = True
         elif event == "wrote":
             self.written_keys.append(detail)
         elif event == "survived":
-            self.end(None)
+            self.end(problem=None)
         else:
             # The event is "failed". With the cue, this reads like "during the fault: …".
-            self.end(f"{self.calling} the fault: {detail}" if self.calling else detail)
+            self.end(f"{self.pending_cue} the fault: {detail}" if self.pending_cue else detail)
 
     def end(self, problem: str | None) -> None:
-        self.calling = None
+        self.pending_cue = None
         self.has_ended = True
         self.problem = problem
 
@@ -75,40 +77,41 @@ class Programs:
             for client in clients
             if not (deployment.setup.is_secure and client in CLIENTS_WITHOUT_TLS)
         ]
-        self._listed_clients: set[str] = set()
+        self._started_clients: set[str] = set()
         self._bytes_read: dict[Process, int] = {}
         deployment.processes.checks.append(self._read_reports)
 
-    def start(self, installed: Path, variables: Mapping[str, str]) -> None:
-        """Returns when each use has been served, waits, or has failed."""
+    def start(self, clients_dir: Path, variables: Mapping[str, str]) -> None:
+        """Starts the clients, and waits until each use was served, is blocked, or has failed."""
         # The awaited keys have the form /locks/NAME/key, so that every client sees a lock that is
         # held: python-etcd3 looks below /locks/, and etcd's own locks look below NAME/.
         keys = ["/existing", *self._awaited_keys()]
-        self._transact([f"put {key} old" for key in keys])
-        other_watches = self.deployment.count_watches()
+        self._run_txn([f"put {key} old" for key in keys])
+        baseline_watches = self.deployment.count_watches()
 
-        variables = {**variables, **self._variables()}
+        variables = {**variables, **self._client_environment()}
         for client in self._clients:
-            self._bytes_read[self._start_client(client, installed, variables)] = 0
+            self._bytes_read[self._start_client(client, clients_dir, variables)] = 0
         self.deployment.wait_until(
-            "all clients have started", lambda: len(self._listed_clients) == len(self._clients)
+            "all clients have started", lambda: len(self._started_clients) == len(self._clients)
         )
-        self._wait_for_watches(WAITING_SINCE_COMPACTED, other_watches)
+        self._wait_for_watches(BLOCKING_USES_BEFORE_COMPACTION, baseline_watches)
         self._compact()
 
-        self.cue("before")
-        calling = [use for use in self.uses.values() if use.name not in WAITING]
+        self.give_cue("before")
+        calling_uses = [use for use in self.uses.values() if use.name not in BLOCKING_USES]
         self.deployment.wait_until(
-            "all uses are served", lambda: all(use.was_served or use.has_ended for use in calling)
+            "all uses are served",
+            lambda: all(use.was_served or use.has_ended for use in calling_uses),
         )
-        self._wait_for_watches(WAITING, other_watches)
+        self._wait_for_watches(BLOCKING_USES, baseline_watches)
 
-    def cue(self, name: str, clients: Collection[str] = CLIENTS) -> None:
+    def give_cue(self, name: str, clients: Collection[str] = CLIENTS) -> None:
         log_progress(f"cue {name}: {', '.join(clients)}")
         for client in clients:
             (self.deployment.processes.folder / f"{client}.{name}").touch()
 
-    def release(self) -> None:
+    def unblock_uses(self) -> None:
         """Gives the last cue, and deletes the keys that watches, locks and elections wait for.
 
         A use that has reported success before this counts as failed, because it should still be
@@ -119,8 +122,8 @@ class Programs:
             if use.problem is None:
                 use.end("has ended too early")
 
-        self.cue("after")
-        self._transact([f"del {key}" for key in self._awaited_keys()])
+        self.give_cue("after")
+        self._run_txn([f"del {key}" for key in self._awaited_keys()])
 
     def running_uses(self) -> set[str]:
         return {title for title, use in self.uses.items() if not use.has_ended}
@@ -134,9 +137,10 @@ class Programs:
         return comparison.wrong_writes(versions, acknowledged)
 
     def _awaited_keys(self) -> list[str]:
-        return [f"/locks/{client}-{name}/key" for client in self._clients for name in WAITING]
+        return [f"/locks/{client}-{name}/key" for client in self._clients for name in BLOCKING_USES]
 
-    def _transact(self, operations: list[str]) -> None:
+    def _run_txn(self, operations: list[str]) -> None:
+        # etcdctl reads comparisons, success and failure operations, each ended by an empty line.
         self.deployment.etcdctl("txn", "\n" + "\n".join(operations) + "\n\n\n")
 
     def _compact(self) -> None:
@@ -146,28 +150,29 @@ class Programs:
         ]
         self.deployment.etcdctl(f"compaction {revisions[-1]} --physical")
 
-    def _wait_for_watches(self, names: list[str], other_watches: int) -> None:
+    def _wait_for_watches(self, names: list[str], baseline_watches: int) -> None:
         """Waits until these uses are blocked, which shows as one watch for each on the members."""
         waiting = [use for use in self.uses.values() if use.name in names]
         self.deployment.wait_until(
             f"these uses wait: {', '.join(names)}",
             lambda: (
                 self.deployment.count_watches()
-                >= other_watches + sum(not use.has_ended for use in waiting)
+                >= baseline_watches + sum(not use.has_ended for use in waiting)
             ),
         )
 
-    def _variables(self) -> dict[str, str]:
+    def _client_environment(self) -> dict[str, str]:
         deployment = self.deployment
+        host = ROUTER_ADDRESS if deployment.setup.has_proxy else self.node.host
         variables = {
-            "ENDPOINT": f"{ROUTER if deployment.setup.has_proxy else self.node.host}:{CLIENT_PORT}",
+            "ENDPOINT": f"{host}:{CLIENT_PORT}",
             "ETCDCTL": str(deployment.etcd.with_name("etcdctl")),
             # Before etcd 3.7, an ordinary read is the reference for RangeStream.
             "HAS_RANGE_STREAM": "1" if deployment.has_range_stream() else "",
             # One thread and fewer collections make the many starts of etcdctl cheaper.
             "GOMAXPROCS": "1",
             "GOGC": "400",
-            "PYTHONPATH": str(LIBRARY),
+            "PYTHONPATH": str(SCRIPTS_LIB_DIR),
         }
         if deployment.credentials:
             variables |= {
@@ -177,12 +182,14 @@ class Programs:
             variables["CLIENT_PASSWORD"] = PASSWORD
         return variables
 
-    def _start_client(self, client: str, installed: Path, variables: Mapping[str, str]) -> Process:
+    def _start_client(
+        self, client: str, clients_dir: Path, variables: Mapping[str, str]
+    ) -> Process:
         if client == RUST_CLIENT:
-            command = [str(installed / "rust/debug/outage-client")]
+            command = [str(clients_dir / "rust/debug/outage-client")]
         else:
             module = f"outages.programs.with_{client.replace('-', '_')}"
-            command = [str(installed / "python/bin/python"), "-m", module]
+            command = [str(clients_dir / "python/bin/python"), "-m", module]
 
         processes = self.deployment.processes
         return processes.start(
@@ -199,7 +206,7 @@ class Programs:
     def _record(self, client: str, line: str) -> None:
         if line.startswith("uses:"):
             self.uses |= {f"{client} {name}": UseState(name) for name in line.split()[1:]}
-            self._listed_clients.add(client)
+            self._started_clients.add(client)
         elif line.startswith("@ "):
             _, name, event, detail = line.split(" ", 3)
             self.uses[f"{client} {name}"].record(event, detail)

@@ -36,7 +36,7 @@ LONG_SESSION_TTL_SECONDS = 60
 class Outage:
     inject: Callable[[Programs], None]
     # Whether the fault is worse for connections to the other members than to `Programs.node`.
-    spares_node: bool = False
+    hits_other_members: bool = False
     # Whether `Programs.node` accepts connections that it cannot serve, while the others could.
     traps_new_connections: bool = False
     needs_disks: bool = False
@@ -58,17 +58,17 @@ def _call_during_fault(programs: Programs) -> None:
     began = time.monotonic()
 
     processes.sleep(ETCDCTL_CALLS_AT_SECONDS)
-    programs.cue("during", ["etcdctl"])
+    programs.give_cue("during", ["etcdctl"])
     processes.sleep(began + OTHER_CALLS_AT_SECONDS - time.monotonic())
-    programs.cue("during")
+    programs.give_cue("during")
     processes.sleep(began + FAULT_SECONDS - time.monotonic())
 
 
-def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
+def _lose_quorum(programs: Programs, *, restarts_survivor: bool = False) -> None:
     deployment = programs.deployment
     for node in _other_nodes(programs):
         node.process.kill()
-    if restarts:
+    if restarts_survivor:
         deployment.stop(programs.node)
         deployment.start_node(programs.node)
         deployment.wait_until_listening(programs.node)
@@ -78,7 +78,7 @@ def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
         deployment.start_node(node)
 
 
-def _cut_off(programs: Programs) -> None:
+def _cut_off_node(programs: Programs) -> None:
     programs.deployment.cut_links(programs.node)
     _call_during_fault(programs)
     programs.deployment.repair()
@@ -94,11 +94,11 @@ def _stall_disk(programs: Programs) -> None:
 
 
 def _restart_in_turn(programs: Programs) -> None:
-    """The calls are made once the leader has stopped. The programs' member is the last."""
+    """The calls are made once the leader has stopped. `Programs.node` is restarted last."""
     deployment = programs.deployment
     leader = deployment.leader()
     deployment.stop(leader)
-    programs.cue("during")
+    programs.give_cue("during")
     deployment.start_node(leader)
     deployment.wait_for(leader)
 
@@ -107,7 +107,7 @@ def _restart_in_turn(programs: Programs) -> None:
         uses = programs.uses.values()
         deployment.processes.wait_until(
             "all calls have ended",
-            lambda: not any(use.calling for use in uses),
+            lambda: not any(use.pending_cue for use in uses),
             seconds_max=CALL_SECONDS_MAX,
         )
 
@@ -119,7 +119,6 @@ def _restart_in_turn(programs: Programs) -> None:
 def _restart_all(programs: Programs) -> None:
     programs.deployment.kill()
     _call_during_fault(programs)
-    # Starts all members, without waiting until they are ready.
     programs.deployment.launch()
 
 
@@ -130,7 +129,7 @@ def _start_staggered(programs: Programs) -> None:
     deployment.wait_until_listening(programs.node)
 
     deployment.processes.sleep(HEAD_START_CALLS_AT_SECONDS)
-    programs.cue("during")
+    programs.give_cue("during")
     deployment.processes.sleep(HEAD_START_SECONDS - HEAD_START_CALLS_AT_SECONDS)
     for node in _other_nodes(programs):
         deployment.start_node(node)
@@ -138,9 +137,9 @@ def _start_staggered(programs: Programs) -> None:
 
 def _add_node(programs: Programs) -> None:
     node = programs.deployment.add_member()
-    programs.cue("during")
+    programs.give_cue("during")
     programs.deployment.wait_for(node)
-    programs.deployment.wait_until_balanced()
+    programs.deployment.wait_until_balancer_uses_all_members()
 
 
 def _outlive_token_ttl(programs: Programs) -> None:
@@ -151,22 +150,22 @@ def _outlive_token_ttl(programs: Programs) -> None:
 
     _add_node(programs)
     deployment.restart(follower)
-    deployment.wait_until_balanced()
+    deployment.wait_until_balancer_uses_all_members()
     deployment.processes.sleep(SHORT_TOKEN_TTL_SECONDS / 2)
 
 
 # The outage without any fault, in which everything must survive.
-CONTROL = "none"
+NO_OUTAGE = "none"
 OUTAGES = {
-    CONTROL: Outage(lambda programs: programs.cue("during")),
-    "lost-quorum": Outage(_lose_quorum, spares_node=True),
-    "cut-off": Outage(_cut_off, traps_new_connections=True),
+    NO_OUTAGE: Outage(lambda programs: programs.give_cue("during")),
+    "lost-quorum": Outage(_lose_quorum, hits_other_members=True),
+    "cut-off": Outage(_cut_off_node, traps_new_connections=True),
     "stalled-disk": Outage(
         _stall_disk, traps_new_connections=True, needs_disks=True, moves_go_watches=True
     ),
     "rolling-restart": Outage(_restart_in_turn),
     "restart-without-quorum": Outage(
-        lambda programs: _lose_quorum(programs, restarts=True),
+        lambda programs: _lose_quorum(programs, restarts_survivor=True),
         session_ttl_seconds=LONG_SESSION_TTL_SECONDS,
     ),
     "full-restart": Outage(_restart_all, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
@@ -176,6 +175,6 @@ OUTAGES = {
 }
 
 
-def applies(outage: str, setup: str) -> bool:
+def can_run_in_setup(outage: str, setup: str) -> bool:
     """Whether the outage can run in the setup: one about tokens needs users."""
     return SETUPS[setup].is_secure or OUTAGES[outage].token_ttl_seconds is None

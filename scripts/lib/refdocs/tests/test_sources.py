@@ -13,8 +13,8 @@ from refdocs.rust import Source, UnexpectedSource
 REAL_SOURCES = rust.sources
 
 
-def edited(crate, old, new):
-    """The real sources, with a replacement in one file."""
+def sources_with_replacement(crate, old, new):
+    """Patches `rust.sources`, so that `old` is replaced in the one file that contains it."""
     target = rust.file_containing(crate, old)
     changed = replace(target, text=target.text.replace(old, new, 1))
     return patch.object(
@@ -25,22 +25,22 @@ def edited(crate, old, new):
 
 
 class Additions(unittest.TestCase):
-    def assert_fails(self, crate, before, added, message):
+    def assert_insertion_fails(self, crate, before, added, message):
         """Inserts `added` in front of the text `before`, and expects an error with `message`."""
         with (
-            edited(crate, before, added + before),
+            sources_with_replacement(crate, before, added + before),
             self.assertRaisesRegex(UnexpectedSource, message),
         ):
             generator.render_pages()
 
     def test_an_error_needs_a_remedy(self):
-        self.assert_fails(
+        self.assert_insertion_fails(
             "kv-node",
             "Error::EmptyKey =>",
             'Error::New => invalid("new", "quorate: new"),\n',
             "node new",
         )
-        self.assert_fails(
+        self.assert_insertion_fails(
             "kv-node",
             "impl Problem {",
             'New => Problem::bad_request("new", "why"),\n',
@@ -48,10 +48,10 @@ class Additions(unittest.TestCase):
         )
         arm = 'ProxyError::New => "new",\n'
         arm += '(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
-        self.assert_fails("loadbalancer", "(ProxyError::Full, _) =>", arm, "balancer New")
+        self.assert_insertion_fails("loadbalancer", "(ProxyError::Full, _) =>", arm, "balancer New")
 
     def test_an_error_of_an_unknown_form_is_not_skipped(self):
-        self.assert_fails(
+        self.assert_insertion_fails(
             "kv-node",
             "Error::EmptyKey =>",
             'Error::New => other("new", "text"),\n',
@@ -59,18 +59,18 @@ class Additions(unittest.TestCase):
         )
 
     def test_a_metric_needs_a_help_text(self):
-        self.assert_fails(
+        self.assert_insertion_fails(
             "webapp", "metrics::counter!(", 'gauge!("new");\n', "new has no help text"
         )
 
     def test_a_limit_follows_its_constant(self):
-        with edited(
+        with sources_with_replacement(
             "kv-node", "const SNAPSHOTS_MAX: usize = ", "const SNAPSHOTS_MAX: usize = 1234 + 0 * "
         ):
             self.assertIn("| 1,234 |", generator.render_pages()["limits.md"])
 
     def test_a_constant_must_be_unique(self):
-        self.assert_fails(
+        self.assert_insertion_fails(
             "kv-node",
             "const SNAPSHOTS_MAX:",
             "const SNAPSHOTS_MAX: usize = 1;\n",
@@ -81,6 +81,7 @@ class Additions(unittest.TestCase):
 
 
 class LineWrapping(unittest.TestCase):
+    # Patterns and replacements that wrap the sources in other ways that rustfmt might choose.
     REWRITES = (
         # Match arms and closures in blocks.
         (r'(::\w+ =>) ("\w+"|\d+),\n', r"\1 {\n\2\n}\n"),
@@ -114,7 +115,9 @@ class LineWrapping(unittest.TestCase):
 
 class Parsing(unittest.TestCase):
     SOURCE = Source(
-        "", "lib.rs", 'const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n'
+        crate="",
+        path="lib.rs",
+        text='const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n',
     )
 
     def test_values(self):

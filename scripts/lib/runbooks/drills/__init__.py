@@ -1,6 +1,6 @@
 """The tests of the runbooks, called drills, by subject.
 
-A scenario provokes the problem, checks the runbook's Diagnosis, and applies its Remedy.
+A scenario provokes the problem, and then follows the runbook's Diagnosis and Remedy sections.
 """
 
 import importlib

@@ -1,6 +1,6 @@
 """A balancer in front of a cluster and of the service `shop`.
 
-/stats.json stands for its page, which a person would read.
+The tests read /stats.json where an operator would read the balancer's statistics page.
 
 `@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
 the operator, and checks that the runbook contains the commands and messages that the test uses.
@@ -18,7 +18,7 @@ from ..catalog import scenario
 from ..drill import Drill
 from .connections import check_leaking_client_is_listed, leak_connection
 
-INSTANCE = Path(__file__).resolve().parents[1] / "instance.py"
+INSTANCE_SCRIPT = Path(__file__).resolve().parents[1] / "instance.py"
 CALL_SECONDS_MAX = 5
 
 
@@ -37,31 +37,39 @@ class Balancer:
         self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
 
     def start_instance(self, name: str, release: str = "works") -> "Instance":
-        """Starts an instance of the service. The release "crashes" breaks off all orders."""
+        """Starts an instance of the service. `release` is "works", or "crashes" for an instance
+        that aborts each request to /shop/order.
+        """
         return Instance(self._drill, name, release)
 
-    def status_of(self, method: str = "GET") -> int:
+    def service_http_status(self, method: str = "GET") -> int:
         """The HTTP status of a request to the service through the balancer."""
         return (
-            Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
+            Client(self.http_port, tls=None, timeout_seconds=CALL_SECONDS_MAX)
+            .call_once(method, "/shop/order")
+            .status
         )
 
     def metric(self, name: str, label: str = 'service="shop"') -> float:
-        return Client(self.stats_port, None, CALL_SECONDS_MAX).metric(name, label)
+        return Client(self.stats_port, tls=None, timeout_seconds=CALL_SECONDS_MAX).metric(
+            name, label
+        )
 
     def wait_until_serving(self, instances: int = 1) -> None:
         self._drill.wait(
             f"the balancer uses {instances} instances",
             lambda: self.metric("quorate_lb_usable_backends") == instances,
         )
-        self._drill.wait("the balancer serves the service", lambda: self.status_of() == 200)
+        self._drill.wait(
+            "the balancer serves the service", lambda: self.service_http_status() == 200
+        )
 
         put = f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b"
         self._drill.wait("it serves the store", lambda: self._drill.try_shell(put).code == 0)
 
     def wait_for_error_of(self, instance: "Instance") -> None:
         def has_error() -> bool:
-            client = Client(self.stats_port, None, CALL_SECONDS_MAX)
+            client = Client(self.stats_port, tls=None, timeout_seconds=CALL_SECONDS_MAX)
             stats = client.call_once("GET", "/stats.json").json()
             return any(
                 backend["state"] != "up" and "refused" in str(backend)
@@ -84,14 +92,17 @@ def _backends(stats: Any) -> list[Any]:
 
 
 class Instance:
-    """Announced by a key without a lease, as by a program that does not withdraw its announcement
-    when it fails.
+    """An instance of the service `shop`.
+
+    The key that announces it has no lease, so it stays listed after it has failed.
     """
 
     def __init__(self, drill: Drill, name: str, release: str) -> None:
         port = drill.processes.reserve_port()
         self.url = f"http://{HOST}:{port}"
-        self.process: Process = drill.processes.start(name, sys.executable, INSTANCE, port, release)
+        self.process: Process = drill.processes.start(
+            name, sys.executable, INSTANCE_SCRIPT, port, release
+        )
         self._drill = drill
         self._key = f"services/shop/{name}"
         drill.run_shell(
@@ -126,7 +137,7 @@ def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
     balancer.wait_until_serving()
     instance.process.kill()
     drill.wait("no backend is usable", lambda: balancer.metric("quorate_lb_usable_backends") == 0)
-    drill.check(balancer.status_of() == 503, "requests do not fail with 503")
+    drill.check(balancer.service_http_status() == 503, "requests do not fail with 503")
 
     balancer.wait_for_error_of(instance)
     drill.wait_for_output("quorate services", pattern=f"{instance.url} .* down ")
@@ -144,22 +155,22 @@ def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
 def one_of_two_instances_fails(drill: Drill) -> None:
     balancer = Balancer(drill)
     healthy, failing = balancer.start_instance("shop-1"), balancer.start_instance("shop-2")
-    balancer.wait_until_serving(2)
+    balancer.wait_until_serving(instances=2)
     failing.process.kill()
-    balancer.wait_until_serving(1)
+    balancer.wait_until_serving(instances=1)
 
     balancer.wait_for_error_of(failing)
     drill.run_from_runbook("quorate health URL", {"URL": healthy.url})
     drill.run_from_runbook("quorate health URL", {"URL": failing.url}, code=1)
 
     failing.process.start()
-    balancer.wait_until_serving(2)
+    balancer.wait_until_serving(instances=2)
 
 
 @scenario("QuorateRequestsFail")
 def a_release_crashes(drill: Drill) -> None:
     balancer = Balancer(drill)
-    bad = balancer.start_instance("shop-1", "crashes")
+    crashing = balancer.start_instance("shop-1", release="crashes")
     drill.wait(
         "the instance passes its checks", lambda: balancer.metric("quorate_lb_usable_backends") == 1
     )
@@ -167,38 +178,39 @@ def a_release_crashes(drill: Drill) -> None:
         ("GET", "quorate_lb_undelivered_total"),
         ("POST", "quorate_lb_broken_total"),
     ]:
-        drill.check(balancer.status_of(method) >= 500, f"a {method} has not failed")
+        drill.check(balancer.service_http_status(method) >= 500, f"a {method} has not failed")
         drill.check(
             balancer.metric(drill.runbook.require_mention(counter)) == 1,
             f"a {method} does not count in {counter}",
         )
 
-    bad.stop()
+    crashing.stop()
     balancer.start_instance("shop-2")
     balancer.wait_until_serving()
 
 
 @scenario("QuorateRequestsFail")
 def too_many_requests_are_in_flight(drill: Drill) -> None:
-    limit = drill.runbook.require_mention("--max-in-flight-per-route")
-    balancer = Balancer(drill, {limit.removeprefix("--"): 4})
+    limit_flag = drill.runbook.require_mention("--max-in-flight-per-route")
+    balancer = Balancer(drill, {limit_flag.removeprefix("--"): 4})
     balancer.start_instance("shop-1")
     balancer.wait_until_serving()
     # Twice the limit. The instance never answers this path, so the requests stay in flight.
     for _ in range(8):
         leak_connection(drill, balancer.http_port, "/shop/forever")
 
-    rejected = drill.runbook.require_mention("quorate_lb_rejected_total")
-    drill.wait("requests count as rejected", lambda: balancer.metric(rejected) > 0)
+    rejected_metric = drill.runbook.require_mention("quorate_lb_rejected_total")
+    drill.wait("requests count as rejected", lambda: balancer.metric(rejected_metric) > 0)
 
     balancer.process.kill()
-    balancer.process.command[-1] = f"{limit}=100"
+    # Raises the limit, which is the last argument.
+    balancer.process.command[-1] = f"{limit_flag}=100"
     balancer.process.start()
     balancer.wait_until_serving()
     for _ in range(8):
         leak_connection(drill, balancer.http_port, "/shop/forever")
     drill.wait("all are in flight", lambda: balancer.metric("quorate_lb_backend_in_flight") == 8)
-    drill.check(balancer.metric(rejected) == 0, "requests are still rejected")
+    drill.check(balancer.metric(rejected_metric) == 0, "requests are still rejected")
 
 
 @scenario("QuorateConnectionsRejected", "ss")
@@ -212,10 +224,10 @@ def a_client_holds_all_connections(drill: Drill) -> None:
 
     def is_rejecting() -> bool:
         connections.append(leak_connection(drill, balancer.http_port, "/shop/forever"))
-        return balancer.metric("quorate_lb_client_connections_rejected_total", "") > 0
+        return balancer.metric("quorate_lb_client_connections_rejected_total", label="") > 0
 
     drill.wait("connections are rejected", is_rejecting, poll_seconds=0.05)
-    check_leaking_client_is_listed(drill, balancer.http_port, "#quoratefiledescriptors")
+    check_leaking_client_is_listed(drill, balancer.http_port, link="#quoratefiledescriptors")
 
     for connection in connections:
         connection.close()

@@ -12,28 +12,31 @@ from launcher.processes import HOST
 from ..catalog import scenario
 from ..drill import Drill
 
-COUNT_CONNECTIONS = (
+COUNT_CONNECTIONS_COMMAND = (
     "ss -Htn state established 'sport = :2379' "
     """| awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
 )
 # The node's limit of open files. It withholds 300 of them from clients, so with a limit below 3000
 # they could not take the 90 % at which the alert fires.
-DESCRIPTORS = 4096
-LEAKER = "127.0.0.2"
+OPEN_FILES_LIMIT = 4096
+LEAKING_CLIENT_ADDRESS = "127.0.0.2"
 
 
 def leak_connection(drill: Drill, port: int, path: str) -> socket.socket:
-    """A connection with a request, because a silent one would soon be closed."""
-    connection = socket.create_connection((HOST, port), timeout=10, source_address=(LEAKER, 0))
+    """Opens a connection and sends a request, because the server would soon close a silent one."""
+    connection = socket.create_connection(
+        (HOST, port), timeout=10, source_address=(LEAKING_CLIENT_ADDRESS, 0)
+    )
     drill.processes.cleanups.append(connection.close)
     connection.sendall(f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
     return connection
 
 
 def check_leaking_client_is_listed(drill: Drill, port: int, link: str | None = None) -> None:
-    counts = drill.run_from_runbook(COUNT_CONNECTIONS, {"2379": port}, link=link)
+    counts = drill.run_from_runbook(COUNT_CONNECTIONS_COMMAND, {"2379": port}, link=link)
+    # Each line has a count and an address, so the second word is the busiest client.
     drill.check(
-        counts.split()[1:2] == [LEAKER],
+        counts.split()[1:2] == [LEAKING_CLIENT_ADDRESS],
         "the first line is not that of the client with most connections",
     )
 
@@ -42,15 +45,14 @@ def check_leaking_client_is_listed(drill: Drill, port: int, link: str | None = N
 def a_client_leaks_connections(drill: Drill) -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     drill.check(
-        hard_limit >= 2 * DESCRIPTORS,
-        f"this drill needs a hard limit of {2 * DESCRIPTORS} open files",
+        hard_limit >= 2 * OPEN_FILES_LIMIT,
+        f"this drill needs a hard limit of {2 * OPEN_FILES_LIMIT} open files",
     )
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
     cluster = drill.create_cluster(size=1)
     node = cluster.nodes[0]
-    # A wrapper is a prefix of the node's command line.
-    cluster.wrappers[node] = ["prlimit", f"--nofile={DESCRIPTORS}"]
+    cluster.wrappers[node] = ["prlimit", f"--nofile={OPEN_FILES_LIMIT}"]
     cluster.start_all()
 
     def used_fraction() -> float:
@@ -58,7 +60,7 @@ def a_client_leaks_connections(drill: Drill) -> None:
 
     def use_up_descriptors() -> list[socket.socket]:
         connections = []
-        for _ in range(int(0.91 * DESCRIPTORS)):
+        for _ in range(int(0.91 * OPEN_FILES_LIMIT)):
             connections.append(leak_connection(drill, node.client_port, "/version"))
             connections[-1].recv(4096)
         return connections
@@ -72,8 +74,8 @@ def a_client_leaks_connections(drill: Drill) -> None:
     drill.wait("the descriptors are free", lambda: used_fraction() < 0.1)
 
     drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
-    # The soft limit is low, because the node must raise it to the hard limit by itself.
-    cluster.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * DESCRIPTORS}"]
+    # The soft limit is low, because the node must raise it to the hard limit at startup.
+    cluster.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * OPEN_FILES_LIMIT}"]
     cluster.restart(node)
     use_up_descriptors()
     drill.check(used_fraction() < 0.5, "a higher hard limit has not helped")
