@@ -31,7 +31,7 @@ use crate::{
 const CHANGE_BATCH_BYTES: usize = 4 << 20;
 /// How often a node checks whether it has become the leader, or has ceased to be.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Pause before a task that has panicked begins again.
+/// Delay before a task that has panicked is restarted.
 const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The validated flags for the archive, encryption and standby replication.
@@ -43,13 +43,13 @@ pub struct CopyOptions {
     pub stops_archiving: bool,
     /// How far back the archive can restore.
     pub retention: Duration,
-    /// To whom the archive and scheduled backups are encrypted.
+    /// The public keys with which the archive and scheduled backups are encrypted.
     pub recipients: Recipients,
     /// `--encrypt-to none`.
     pub stops_encrypting: bool,
     /// What the cluster follows as a standby.
     pub upstream: Option<Upstream>,
-    /// A standby divides what it copies into entries of the log of about this size at most.
+    /// The approximate maximum size of the log entries into which a standby splits copied data.
     pub entry_bytes_max: usize,
 }
 
@@ -78,7 +78,7 @@ pub enum Upstream {
 
 /// The latest status of the archiver and of replication.
 #[derive(Default)]
-pub(crate) struct CopyReports {
+pub(crate) struct ArchiveAndStandbyStatus {
     leader_report: Mutex<Copies>,
     /// Why this node refuses clients, see `archiver::empty_cluster`.
     pub(super) failed_check: Mutex<Option<Check>>,
@@ -86,7 +86,7 @@ pub(crate) struct CopyReports {
     pub(super) is_archive_foreign: AtomicBool,
 }
 
-impl CopyReports {
+impl ArchiveAndStandbyStatus {
     /// The leader's report. Empty unless this node leads.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Copies> {
         self.leader_report.lock()
@@ -146,11 +146,12 @@ impl Node {
         // Release 0.1.4 could drop `TERMS_MAX` terms from the middle of the list. The term before
         // such a gap would seem to include the entries of the dropped terms, so keep only the terms
         // after the last gap.
-        let mut pairs = log.terms.windows(2);
-        if let Some(gap) =
-            pairs.rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64)
-        {
-            log.terms.drain(..=gap);
+        let last_before_gap = log
+            .terms
+            .windows(2)
+            .rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64);
+        if let Some(last_before_gap) = last_before_gap {
+            log.terms.drain(..=last_before_gap);
         }
         Some(log)
     }
@@ -159,11 +160,12 @@ impl Node {
     #[doc(hidden)]
     pub fn copies(&self) -> Copies {
         let mut copies = self.inner.copy_reports.lock().clone();
+        // The lineage identifies the sequence of revisions that a cluster shares with its standbys.
         copies.history = self
             .cluster_config()
             .history
             .as_ref()
-            .map(|history| format!("{:x}", history.id));
+            .map(|lineage| format!("{:x}", lineage.id));
         copies
     }
 
@@ -177,7 +179,7 @@ impl Node {
         }
     }
 
-    /// Calls `report` at intervals, and returns once this node no longer leads in a term.
+    /// Calls `report` at intervals, and returns once this node no longer leads in `term`.
     pub(super) async fn report_while_leading(&self, term: u64, report: impl Fn()) {
         while self.inner.leadership.leading_term() == Some(term) {
             report();

@@ -6,7 +6,7 @@
 //! `Epoch`, a range of revisions.
 //!
 //! A standby is a cluster that replicates another one, its `Source`. A fence stops the writes of a
-//! primary by giving it a source. `LogCommand::Copy` carries a standby change without an amendment.
+//! primary by giving it a source.
 
 use std::time::Duration;
 
@@ -48,15 +48,21 @@ impl From<ProposeError> for ConfigChangeError {
 }
 
 impl AppliedClusterConfig {
-    /// A compare-and-set entry that applies `change`, and with it `command` to the store, if there
-    /// is one. It fails if another amendment is applied first.
-    pub(crate) fn prepare_amendment(
+    /// A compare-and-set entry that applies `change`. It fails if another amendment is applied
+    /// first.
+    pub(crate) fn prepare_amendment(&self, change: impl FnOnce(&mut ClusterConfig)) -> Amendment {
+        self.prepare_amendment_with_command(None, change)
+    }
+
+    /// Like [`Self::prepare_amendment`], and atomically applies `command` to the store, if there is
+    /// one.
+    pub(crate) fn prepare_amendment_with_command(
         &self,
         command: Option<Command>,
         change: impl FnOnce(&mut ClusterConfig),
     ) -> Amendment {
         let mut cluster_config = ClusterConfig::clone(self);
-        // `serial` counts the amendments. The first one draws the incarnation, a random ID by which
+        // `serial` counts the amendments. The first one picks the incarnation, a random ID by which
         // an archive recognizes its writer.
         if cluster_config.serial == 0 {
             cluster_config.incarnation = rand::random();
@@ -71,10 +77,10 @@ impl AppliedClusterConfig {
         }
     }
 
-    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted
-    /// since this cluster configuration.
+    /// The entry that fences a cluster that has `role`. It fails if the configuration has changed
+    /// since `self` was read, as it does when the cluster is promoted.
     pub(crate) fn prepare_fence(&self, role: Role, fence: Command) -> Amendment {
-        self.prepare_amendment(Some(fence), |cluster_config| {
+        self.prepare_amendment_with_command(Some(fence), |cluster_config| {
             // Clear the fields that remain from the cluster's last promotion: whether it was being
             // forced, and the revision to fall back to while a full backup was copied.
             if role == Role::Primary {
@@ -90,6 +96,15 @@ pub(super) fn standby_command(change: StandbyChange) -> Command {
     Command::Standby(change).by(Caller::Node)
 }
 
+/// The log entry for a standby command in a cluster whose members do not all support amendments.
+/// Such commands travel in the same kind of entry as the data that a standby copies.
+fn without_amendment(command: Command) -> LogCommand<'static> {
+    LogCommand::Copy {
+        command,
+        authors: Vec::new(),
+    }
+}
+
 impl Node {
     /// The locally applied cluster configuration. It is never older than the state of the store.
     pub(crate) fn cluster_config(&self) -> AppliedClusterConfig {
@@ -101,8 +116,8 @@ impl Node {
         self.may_use(Feature::ClusterConfig)
     }
 
-    /// Proposes an entry and waits until it is applied, if this node still leads in a term: a
-    /// change of an earlier leader must not follow those of a later one.
+    /// Proposes an entry and waits until it is applied, if this node still leads in `term`. A
+    /// change from an earlier leader must not be applied after those from a later one.
     pub(super) async fn propose_and_wait_in_term(
         &self,
         term: u64,
@@ -116,7 +131,7 @@ impl Node {
 
     /// Applies a standby change, atomically with a cluster configuration amendment if all members
     /// support cluster configurations.
-    pub(super) async fn change_role(
+    pub(super) async fn apply_standby_change(
         &self,
         term: u64,
         change: StandbyChange,
@@ -126,40 +141,34 @@ impl Node {
         let log_command = if self.can_amend_config() {
             LogCommand::Amend(
                 self.cluster_config()
-                    .prepare_amendment(Some(command), amend),
+                    .prepare_amendment_with_command(Some(command), amend),
             )
         } else {
-            LogCommand::Copy {
-                command,
-                authors: Vec::new(),
-            }
+            without_amendment(command)
         };
         self.propose_and_wait_in_term(term, &log_command).await
     }
 
-    /// Stops the writes of this cluster, unless it has been promoted since `current_config` was its
-    /// configuration.
+    /// Stops the writes of this cluster by making `successor` its source. Fails if the cluster has
+    /// been promoted since `current_config` was read.
     pub(super) async fn fence_self(
         &self,
         term: u64,
         current_config: &AppliedClusterConfig,
-        fence: Source,
+        successor: Source,
     ) -> Result<(), ConfigChangeError> {
-        let command = standby_command(StandbyChange::redirect(fence));
+        let command = standby_command(StandbyChange::redirect(successor));
         let log_command = if self.can_amend_config() {
             LogCommand::Amend(current_config.prepare_fence(self.role(), command))
         } else {
-            LogCommand::Copy {
-                command,
-                authors: Vec::new(),
-            }
+            without_amendment(command)
         };
         self.propose_and_wait_in_term(term, &log_command).await
     }
 
     /// Whether this cluster's data came from another cluster, as far as this node can tell without
     /// a cluster configuration.
-    pub(super) fn is_descendant(&self) -> bool {
+    pub(super) fn has_data_from_another_cluster(&self) -> bool {
         self.inner.restored_from.is_some()
             || self.inner.has_upstream
             || Epoch::from_revision(self.store().revision()) > Epoch::FIRST
@@ -200,16 +209,15 @@ impl Node {
                 lineage: Some(parent),
                 revision,
             }) => new_lineage.forked_from(Some(parent), *revision, is_forced),
-            _ if self.is_descendant() => {
+            _ if self.has_data_from_another_cluster() => {
                 let unknown_parent = None;
                 new_lineage.forked_from(unknown_parent, revision, is_forced)
             }
             _ => new_lineage,
         };
 
-        let amendment = current_config.prepare_amendment(None, |cluster_config| {
-            cluster_config.history = Some(lineage)
-        });
+        let amendment = current_config
+            .prepare_amendment(|cluster_config| cluster_config.history = Some(lineage));
         let deadline = Instant::now() + self.limits().request_timeout;
         let outcome = self
             .inner

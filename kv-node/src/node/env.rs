@@ -31,7 +31,7 @@ pub struct Env {
     pub free_bytes: FreeBytesFn,
     /// The wall clock.
     pub unix_time: UnixClock,
-    /// The monotonic clock, by which leases expire.
+    /// The monotonic clock, which is used for lease expiry.
     pub monotonic: MonotonicClock,
     /// Faults that `quorate demo` can inject.
     #[cfg(feature = "faults")]

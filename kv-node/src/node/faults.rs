@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The path on the peer port.
-const PATH: &str = "/quorate/faults";
+const FAULTS_PATH: &str = "/quorate/faults";
 
 /// The faults of a node. Clones share them.
 #[derive(Clone, Default)]
@@ -55,7 +55,7 @@ pub struct FaultSettings {
 }
 
 impl Faults {
-    /// The real machine, with these faults.
+    /// Wraps the peer connections and the log disk of `real`, so that they show these faults.
     pub(crate) fn inject_into_env(&self, real: Env) -> Env {
         Env {
             dial: self.wrap_dial(real.dial),
@@ -77,7 +77,7 @@ impl Faults {
     /// The route on the peer port.
     pub(crate) fn router(&self) -> Router {
         Router::new()
-            .route(PATH, put(Faults::handle_put))
+            .route(FAULTS_PATH, put(Faults::handle_put))
             .with_state(self.clone())
     }
 
@@ -103,12 +103,13 @@ impl Faults {
         Json(())
     }
 
-    fn wrap_dial(&self, real: Dial) -> Dial {
+    /// Wraps the function that connects to peers, so that requests to unreachable ones fail.
+    fn wrap_dial(&self, real_dial: Dial) -> Dial {
         let faults = self.clone();
         Arc::new(move |endpoint: Endpoint, connector| {
             let faults = faults.clone();
             let uri = endpoint.uri().clone();
-            let transport = real(endpoint, connector);
+            let transport = real_dial(endpoint, connector);
             BoxCloneSyncService::new(tower::service_fn(move |request| {
                 send_unless_partitioned(faults.clone(), uri.clone(), transport.clone(), request)
             }))
@@ -133,7 +134,8 @@ impl Faults {
     }
 }
 
-/// Sends a call. It breaks off, with its response, when the peer becomes unreachable.
+/// Sends a request. It fails as soon as the peer becomes unreachable, even in the middle of the
+/// response body.
 async fn send_unless_partitioned(
     faults: Faults,
     uri: Uri,
@@ -150,6 +152,8 @@ async fn send_unless_partitioned(
         () = faults.clone().wait_until_unreachable(uri.clone()) => return Err(TransportError(partition_error())),
     };
 
+    // Pass the frames of the body through until a partition begins. Then yield one error, and end
+    // the stream by setting its state to `None`.
     let partitioned = faults.wait_until_unreachable(uri).boxed();
     Ok(response.map(|body| {
         let frames = stream::unfold(Some((BodyStream::new(body), partitioned)), |state| async {
@@ -236,7 +240,7 @@ impl DiskFile for SlowFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // The log syncs on a thread of its own.
+        // Blocking is fine here, because the log syncs on its own thread.
         std::thread::sleep(Duration::from_millis(self.delay_ms.load(Ordering::Relaxed)));
         self.file.sync_data()
     }

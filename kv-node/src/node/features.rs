@@ -9,9 +9,12 @@ use crate::format::protocol::{Feature, PROTOCOL};
 /// Why a feature is refused. Clients recognize the text.
 pub(crate) const NOT_UPGRADED: &str = kv_proto::internals::messages::NOT_UPGRADED;
 
+/// The oldest store format that supports standby replication.
+const STANDBY_STORE_FORMAT_MIN: u32 = 4;
+
 impl Node {
     /// Whether all members are known to speak the protocol of this build or a later one, and
-    /// `--compatible-with` holds none of them back.
+    /// none is limited to an older one by `--compatible-with`.
     pub fn members_are_upgraded(&self) -> bool {
         self.inner.releases.common_version() >= PROTOCOL
     }
@@ -23,10 +26,10 @@ impl Node {
             // Undo, revert and import. An older member applies them correctly, only slowly, so a
             // member that is down is no reason to refuse them.
             Feature::Rewrites => releases.all_responding_members_support(feature),
-            // A member that is down must not block a failover. An older store is upgraded to format
-            // 4 only after all members had the feature.
+            // A member that is down must not block a failover. This is safe, because an older
+            // store is upgraded to the required format only once all members have the feature.
             Feature::Standby => {
-                kv_store::internals::format(self.store()) >= 4
+                kv_store::internals::format(self.store()) >= STANDBY_STORE_FORMAT_MIN
                     && releases.all_responding_members_support(feature)
             }
             // An existing cluster configuration proves that all members had the feature, so a
@@ -36,14 +39,19 @@ impl Node {
                     || releases.all_members_support(feature)
             }
             // A restored cluster signs its auth tokens with a random salt, which earlier releases
-            // ignore. A member that has never responded must not prevent the salt, but one that is
-            // known to lack the feature does, even while it is down. Once there is a salt, only the
-            // members that respond count: all nodes must decide alike, and a restarted node does
-            // not remember the releases of the others.
+            // ignore.
             Feature::TokenSalt => {
-                releases.all_responding_members_support(feature)
-                    && (self.shared_token_salt().is_some()
-                        || !releases.is_known_unsupported(feature))
+                if !releases.all_responding_members_support(feature) {
+                    return false;
+                }
+                // Once there is a salt, only responding members count. All nodes must decide alike,
+                // and a restarted node does not remember the releases of the others.
+                if self.shared_token_salt().is_some() {
+                    return true;
+                }
+                // A member that has never responded does not prevent the creation of a salt. One
+                // that is known to lack the feature does, even while it is down.
+                !releases.is_known_unsupported(feature)
             }
             // While quotas are enforced, every write already needs the feature, so a member that is
             // down does not block changes to them.

@@ -1,6 +1,6 @@
-//! Who holds leases, and the limit on leases without keys.
+//! Counts leases by the client that requested them (the grantor), and limits leases without keys.
 //!
-//! Those leases do not count towards the quota, so leaking them stops no writes. The node that
+//! Such leases do not count towards the quota, so leaking them blocks no writes. The node that
 //! receives a grant checks the limit, because members differ in what they know about grantors.
 
 use std::cmp::Reverse;
@@ -13,7 +13,7 @@ use kv_core::{
 use super::Node;
 use crate::{format::protocol::Feature, telemetry::client_id::ClientId};
 
-/// Each this many bytes of the quota allow one lease without keys.
+/// The limit on leases without keys is the quota divided by this.
 const QUOTA_BYTES_PER_KEYLESS_LEASE: u64 = 4 << 10;
 /// The limit on leases without keys is at least this, however small the quota is.
 const KEYLESS_LEASES_MIN: u64 = 1024;
@@ -31,7 +31,7 @@ impl From<&Grantor> for ClientId {
 }
 
 impl Node {
-    /// The numbers of the whole cluster's leases by who has granted them, largest first.
+    /// The number of leases of each grantor in the whole cluster, largest first.
     pub(crate) fn lease_holders(&self) -> Vec<(ClientId, u64)> {
         let mut holders: Vec<_> = self.store().with_state(|state| {
             lease_grants(state)
@@ -43,19 +43,19 @@ impl Node {
         holders
     }
 
-    /// The number of leases without keys at which their largest holders can grant no more.
+    /// The number of leases without keys at which the clients that hold the most are refused more.
     pub(crate) fn keyless_leases_max(&self) -> u64 {
         (self.inner.space.quota_bytes() / QUOTA_BYTES_PER_KEYLESS_LEASE).max(KEYLESS_LEASES_MIN)
     }
 
-    /// Whether [`Node::admits_lease`] may reject anybody.
+    /// Whether [`Node::admits_lease`] may reject any client.
     pub(crate) fn is_at_lease_limit(&self) -> bool {
         self.store().with_state(lease_usage).without_keys >= self.keyless_leases_max()
     }
 
     /// Whether this client may grant another lease.
     pub(crate) fn admits_lease(&self, caller: &Caller, address: &str) -> bool {
-        let (total, own) = self.store().with_state(|state| {
+        let (cluster_leases, client_leases) = self.store().with_state(|state| {
             let grants = lease_grants(state);
             let grantor = Grantor::new(state.auth(), caller, address);
             (grants.total(), grants.counts_for(&grantor))
@@ -64,27 +64,31 @@ impl Node {
         // A lease is replaced when the next put with a TTL moves its key to a new one. The leader
         // revokes those soon if all members support that, so they do not count.
         let revokes_replaced = self.may_use(Feature::BulkRevocation);
-        let lasting = |leases: LeaseCounts| {
+        let count_towards_limit = |leases: LeaseCounts| {
             leases.without_keys - if revokes_replaced { leases.replaced } else { 0 }
         };
-        lasting(own) < client_share(lasting(total), self.keyless_leases_max())
+        count_towards_limit(client_leases)
+            < client_lease_limit(
+                count_towards_limit(cluster_leases),
+                self.keyless_leases_max(),
+            )
     }
 }
 
 /// How many leases without keys one client may hold, while all together hold `total`.
 ///
-/// Beyond the limit there is a reserve of a quarter of it, and a client may hold as many leases as
-/// are left in that reserve. That stops the largest holders first. Deleting keys can leave any
-/// number of empty leases, so each client also has a small guarantee. The sum of the guarantees is
+/// Beyond `limit` there is a reserve of a quarter of it, and a client may hold as many leases as
+/// remain in that reserve. That stops the largest holders first. Deleting keys can leave any number
+/// of leases without keys, so each client is also guaranteed a few. The sum of the guarantees is
 /// bounded, because the state tracks at most `GRANTORS_MAX` clients.
-fn client_share(total: u64, limit: u64) -> u64 {
+fn client_lease_limit(total: u64, limit: u64) -> u64 {
     if total < limit {
         return limit;
     }
 
-    let reserve_left = (limit + limit / 4).saturating_sub(total);
+    let remaining_reserve = (limit + limit / 4).saturating_sub(total);
     let guaranteed = (limit / GRANTORS_MAX as u64).max(GUARANTEED_LEASES_MIN);
-    reserve_left.max(guaranteed)
+    remaining_reserve.max(guaranteed)
 }
 
 #[cfg(test)]
@@ -94,15 +98,16 @@ mod tests {
     #[test]
     fn each_further_leaking_client_gets_less_but_never_nothing() {
         let mut total = 0;
-        let held = [(); 7].map(|()| {
-            let mut own = 0;
-            while own < client_share(total, 1024) {
-                own += 1;
+        // Seven clients, one after the other, each take as many leases as they can.
+        let leases_per_client = [(); 7].map(|()| {
+            let mut client_leases = 0;
+            while client_leases < client_lease_limit(total, 1024) {
+                client_leases += 1;
                 total += 1;
             }
-            own
+            client_leases
         });
 
-        assert_eq!(held, [1024, 128, 64, 32, 16, 16, 16]);
+        assert_eq!(leases_per_client, [1024, 128, 64, 32, 16, 16, 16]);
     }
 }

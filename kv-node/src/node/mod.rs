@@ -13,7 +13,7 @@
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
 //! | `cluster_config`, `change_stream` | shared by the archiver and replication: the lineage, options and change stream |
-//! | `leases` | who holds leases, and the limit on those without keys |
+//! | `leases` | lease counts by client, and the limit on leases without keys |
 //! | `tokens` | tells the other members which tokens are in use |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
@@ -114,6 +114,7 @@ pub(crate) struct NodeInner {
     pub(crate) limits: Limits,
     pub(crate) lease_ttl_s_min: i64,
     pub(crate) leadership: Leadership,
+    /// When this node last heard from the leader.
     pub(crate) leader_contact: LeaderContact,
     /// What the other members report about their logs, to detect conflicting histories.
     pub(crate) peer_logs: PeerLogs,
@@ -122,11 +123,12 @@ pub(crate) struct NodeInner {
     pub(crate) store: Store,
     pub(crate) authenticator: Authenticator,
     pub(crate) tokens: tokens::TokenSharing,
+    /// Delivers events to watches.
     pub(crate) hub: Hub,
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
     pub(crate) is_serving: watch::Sender<bool>,
-    /// Has [`LEADER_WAITS_MAX`] permits.
+    /// Limits the requests that wait for a leader to [`LEADER_WAITS_MAX`].
     pub(crate) leader_waits: Semaphore,
     pub(crate) leader_transfer: LeaderTransfer,
     pub(crate) proposer: Proposer,
@@ -139,22 +141,21 @@ pub(crate) struct NodeInner {
     pub(crate) releases: VersionTracker,
     /// `--compatible-with`.
     pub(crate) compatible_with: Option<String>,
+    /// Tracks the quota and the free disk space.
     pub(crate) space: SpaceMonitor,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<AuditLog>,
-    /// The latest status of the archiver and of standby replication.
-    pub(crate) copy_reports: change_stream::CopyReports,
-    /// What the cluster is a standby of, according to the locally applied state.
+    pub(crate) copy_reports: change_stream::ArchiveAndStandbyStatus,
+    /// The cluster that this one is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
     /// The backup or archive position from which the data directory was restored.
     pub(crate) restored_from: Option<ParentHistory>,
     /// When this node was last known to lead, if it has an archive.
     pub(crate) last_led_at: Mutex<Option<Instant>>,
-    /// Held while the times of new revisions are read.
+    /// Maps revisions to the times at which they were written. Locked while it reads new ones.
     pub(crate) revision_times: Mutex<TimeResolver>,
-    /// Whether the node was started with `--standby-of`.
     pub(crate) has_upstream: bool,
     pub(crate) started_at: Instant,
     /// For how long the log and the store have made no progress.
@@ -163,7 +164,7 @@ pub(crate) struct NodeInner {
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
     pub(crate) rejection: watch::Sender<Option<JoinRejection>>,
-    /// Why the node should start again, such as to replace its store.
+    /// Why the node must restart, such as to replace its store.
     pub(crate) restart_reason: OnceLock<String>,
     /// The last disk error.
     pub(crate) last_error: LastError,
@@ -293,7 +294,7 @@ impl Node {
         false
     }
 
-    /// The time for which etcd holds a request that finds no leader.
+    /// How long a request may wait for a leader. The formula is that of etcd.
     pub(crate) fn leader_wait_max(&self) -> Duration {
         self.limits().request_timeout + 2 * self.inner.leadership.election_timeout()
     }
@@ -361,6 +362,7 @@ impl Node {
         if has_leader {
             // Clear `leaderless` now, because the task that updates it notices a new leader only
             // later. While the flag is set, each new stream that requires a leader ends at once.
+            // `take` resets the flag, and returns whether it was set and receivers must be woken.
             let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
         }
@@ -372,7 +374,7 @@ impl Node {
         self.inner.leadership.retry_deadline()
     }
 
-    /// The latest term with a leader known to this node, and that leader, which may be dead.
+    /// The latest leader known to this node, as `(term, leader ID)`. That leader may be dead.
     pub fn led(&self) -> Option<(u64, u64)> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -572,8 +574,9 @@ impl Node {
 
     /// Why this node has no usable leader; `None` if it leads or follows one.
     pub(crate) fn no_leader_reason(&self) -> Option<&'static str> {
-        // A restarted node remembers the leader, which may still look for it at its old address. A
-        // rolling restart has to wait until it counts towards the quorum again.
+        // A restarted node remembers the leader, but the leader may still be dialling the node's
+        // old address. The node must not be ready until the leader has reached it, or a rolling
+        // restart would continue while it does not count towards the quorum.
         let has_leader_contact = self.inner.leadership.has_contact_in_term(self.term());
         match self.leader() {
             _ if self.inner.peer_logs.history().is_outvoted() => {
@@ -627,8 +630,8 @@ impl Node {
 
     /// Resolves when the node can no longer run, with the reason.
     pub async fn failed(&self) -> String {
-        // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when
-        // Raft stops.
+        // Watch the leader and the membership, which change far less often than Raft's metrics. The
+        // channel closes when Raft stops.
         let mut roles = RoleWatcher::new(&self.inner.raft);
         let mut rejection = self.inner.rejection.subscribe();
         let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
@@ -668,14 +671,14 @@ impl Node {
             .map(ToString::to_string)
     }
 
-    /// Why the store or the log has to be opened again. A full disk is no such reason, because
+    /// Why the store or the log has to be reopened. A full disk does not count, because
     /// writing resumes once there is space.
     fn storage_failure(&self) -> Option<String> {
         let write_fault = self.store().trouble();
         match write_fault {
             Some(StoreFault::NoSpace { .. }) | None => {
-                let log = self.wal().stats().failed;
-                log.or_else(|| self.inner.restart_reason.get().cloned())
+                let log_failure = self.wal().stats().failed;
+                log_failure.or_else(|| self.inner.restart_reason.get().cloned())
             }
             Some(fault) => Some(fault.to_string()),
         }

@@ -1,13 +1,13 @@
 //! Keeps a backup from revealing the key for the tokens of a cluster that was restored from it.
 //!
-//! Members are restored independently, so they can agree only on a secret that follows from the
+//! Members are restored independently, so they can agree only on a secret that is derived from the
 //! backup. The same holds for the target of a migration. Such a cluster signs tokens with that
 //! secret and a random salt, which it adds to its configuration at the first login. No backup,
-//! archive or standby gets the salt. Until there is one, each node uses its own, so the bare secret
-//! is never valid.
+//! archive or standby gets the salt. Until the cluster has one, each node uses a local salt, so a
+//! token signed with the unsalted secret is never valid.
 //!
-//! Earlier releases ignore the salt. While a member runs one, all use the bare secret, which that
-//! member accepts in any case.
+//! Earlier releases ignore the salt. While a member runs one, all use the unsalted secret, which
+//! that member accepts in any case.
 
 use kv_core::{Secret, internals::may_have_imported_secret};
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ impl Node {
             return None;
         }
 
-        // Poll the releases of the members again soon. A follower that has gone back to an earlier
+        // Poll the releases of the members again soon. A follower that was downgraded to an earlier
         // release ignores the salt, and nothing else reports that.
         self.inner.releases.recheck();
         Some(
@@ -31,8 +31,8 @@ impl Node {
         )
     }
 
-    /// Gives the cluster a salt if it needs one. A failure must not prevent the login of an
-    /// operator who could remove its cause.
+    /// Gives the cluster a salt if it needs one. A failure is only logged, so that an operator can
+    /// still log in and fix its cause.
     pub(crate) async fn ensure_token_salt(&self) {
         if let Err(error) = self.try_ensure_token_salt().await {
             tracing::warn!(%error, "cannot store a new key for tokens, so only this member accepts its tokens for now");
@@ -55,10 +55,8 @@ impl Node {
 
             // An amendment is a log entry that changes the cluster configuration by
             // compare-and-set.
-            let no_command = None;
-            let amendment = current_config.prepare_amendment(no_command, |config| {
-                config.token_salt = Some(Secret(rand::random()))
-            });
+            let amendment = current_config
+                .prepare_amendment(|config| config.token_salt = Some(Secret(rand::random())));
             match self
                 .inner
                 .proposer

@@ -1,4 +1,5 @@
-//! Collects what applications use of the shared resources: prefix quotas, leases and limits.
+//! Collects how much of the shared resources each application uses: prefix quotas, leases and
+//! limits.
 //!
 //! These figures name keys and users, so they are separate from the measurements that go into bug
 //! reports. A finding is a problem that the cluster status reports.
@@ -29,18 +30,21 @@ use crate::{
 /// How long a prefix quota is reported after it has rejected a write.
 const REJECTION_WINDOW: Duration = Duration::from_secs(60);
 
-/// The usage of the replicated state, as the reporting member sees it.
+/// Attributes the usage of the replicated state to key prefixes and clients, as the reporting
+/// member sees it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Attribution {
     pub(super) revision: i64,
     /// The quotas that reject writes come first, and then the fullest.
     pub(super) quotas: Vec<QuotaReport>,
+    /// Whether prefix quotas exist but are not enforced.
     pub(super) are_quotas_suspended: bool,
     pub(super) leases: Leases,
     pub(super) keyless_leases_max: u64,
     /// Empty in the periodic diagnosis, which names no clients.
     pub(super) lease_holders: LeaseHolders,
-    /// Needs a scan of all keys, so it is only set to explain a finding to a client.
+    /// The space that the keys use. It needs a scan of all keys, so it is only set to explain a
+    /// finding to a client.
     pub(super) sizes: Option<Arc<KeySizes>>,
 }
 
@@ -50,11 +54,12 @@ impl Attribution {
         let mut quotas = node.store().with_state(|state| tracker.update(state));
         quotas.sort_by_key(|quota| Reverse((quota.rejection.is_some(), quota.percent())));
 
-        let counted = node.store().with_state(lease_usage);
+        let lease_totals = node.store().with_state(lease_usage);
         let mut leases = Leases::default();
-        leases.count = counted.count;
-        leases.without_keys = counted.without_keys;
-        leases.bytes = memory_charge_bytes(counted.memory_bytes);
+        leases.count = lease_totals.count;
+        leases.without_keys = lease_totals.without_keys;
+        // The bytes that the leases' memory counts towards the storage quota.
+        leases.bytes = memory_charge_bytes(lease_totals.memory_bytes);
 
         Attribution {
             revision: node.store().revision(),
@@ -100,8 +105,14 @@ impl LeaseHolders {
 #[derive(Debug, Clone)]
 pub(super) struct QuotaReport {
     pub(super) status: QuotaStatus,
-    /// When this node noticed a recent rejection, and the limit that caused it.
-    rejection: Option<(Instant, ExceededLimit)>,
+    /// The last rejection of a write, if it is recent.
+    rejection: Option<Rejection>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Rejection {
+    noticed_at: Instant,
+    limit: ExceededLimit,
 }
 
 impl QuotaReport {
@@ -109,15 +120,15 @@ impl QuotaReport {
         self.rejection.is_some()
     }
 
-    /// How much is used of the limit that is nearest.
+    /// The usage in percent of the byte limit or the key limit, whichever is higher.
     pub(super) fn percent(&self) -> u64 {
         self.bytes_percent().max(self.keys_percent()).unwrap_or(0)
     }
 
-    /// Whether the number of keys is the obstacle, rather than their size.
+    /// Whether the limit on keys, rather than that on bytes, rejects writes or is closer to it.
     pub(super) fn is_limited_by_keys(&self) -> bool {
         match self.rejection {
-            Some((_, limit)) => matches!(limit, ExceededLimit::Keys(_)),
+            Some(rejection) => matches!(rejection.limit, ExceededLimit::Keys(_)),
             None => self.keys_percent() > self.bytes_percent(),
         }
     }
@@ -145,13 +156,13 @@ impl QuotaReport {
         public
     }
 
-    /// The rejection, unless it is old or somebody has since made room.
-    fn unresolved_rejection(&self, current: &QuotaStatus) -> Option<(Instant, ExceededLimit)> {
+    /// The rejection, unless it is old, or the quota has changed or its usage has fallen since.
+    fn unresolved_rejection(&self, current: &QuotaStatus) -> Option<Rejection> {
         let has_more_room = current.quota != self.status.quota
             || current.usage.bytes < self.status.usage.bytes
             || current.usage.keys < self.status.usage.keys;
         self.rejection
-            .filter(|(at, _)| !has_more_room && at.elapsed() < REJECTION_WINDOW)
+            .filter(|rejection| !has_more_room && rejection.noticed_at.elapsed() < REJECTION_WINDOW)
     }
 }
 
@@ -166,9 +177,13 @@ impl QuotaTracker {
         for status in quota_statuses(state) {
             let prefix = status.quota.prefix.clone();
             let previous = previous_reports.get(&prefix);
-            let known_count = previous.map_or(0, |report| report.status.rejected_writes);
-            let rejection = if status.rejected_writes > known_count {
-                last_exceeded_limit(state, &prefix).map(|limit| (Instant::now(), limit))
+            let previous_rejected_writes =
+                previous.map_or(0, |report| report.status.rejected_writes);
+            let rejection = if status.rejected_writes > previous_rejected_writes {
+                last_exceeded_limit(state, &prefix).map(|limit| Rejection {
+                    noticed_at: Instant::now(),
+                    limit,
+                })
             } else {
                 previous.and_then(|report| report.unresolved_rejection(&status))
             };

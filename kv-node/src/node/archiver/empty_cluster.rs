@@ -1,9 +1,10 @@
 //! Keeps clients away from an empty cluster whose archive has data.
 //!
 //! Such a cluster has lost all its disks, or has the wrong URL. Its clients would conclude that
-//! their keys are deleted and their locks free. Only the archive tells it from a new cluster, so
-//! both wait until they can read it: one disaster can destroy the disks and cut off the object
-//! store. A cluster that has data never waits for its archive.
+//! their keys are deleted and their locks free. Only the archive distinguishes it from a new
+//! cluster, so every empty cluster waits until it can read its archive. An unreadable archive is
+//! not assumed to be empty, because the same outage may have destroyed the disks and cut off the
+//! object store. A cluster that has data never waits for its archive.
 //!
 //! The archive holds full backups and the changes between them, in *segments*. A *timeline* is the
 //! part of it that one cluster wrote, and its `head` is the newest segment.
@@ -30,7 +31,6 @@ const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until i
 
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
-    // `copy_reports` holds the status of archiving and of standby replication.
     node.inner.copy_reports.failed_check.lock().clone()
 }
 
@@ -39,10 +39,11 @@ fn set_failed_check(node: &Node, name: &'static str, reason: &str) {
     *node.inner.copy_reports.failed_check.lock() = Some(Check { name, failure });
 }
 
-/// Returns once the archive is no reason to refuse clients. The node must have caught up.
+/// Returns once the cluster has data, or the archive is known to have none. The node must have
+/// caught up.
 pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
-    // Another member may accept a write: it has read the archive, lacks --archive, or runs an
-    // earlier release.
+    // Another member may accept a write in the meantime, if it has already read the archive, lacks
+    // --archive, or runs an earlier release.
     let first_write = async {
         while is_new_and_empty(node) {
             sleep(POLL_INTERVAL).await;
@@ -51,15 +52,15 @@ pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
     tokio::select! {
         biased;
         () = first_write => {}
-        () = confirm_empty_archive(node, archive) => {}
+        () = wait_until_no_restore_needed(node, archive) => {}
     }
 
     *node.inner.copy_reports.failed_check.lock() = None;
 }
 
 /// Never returns if the archive has data that this cluster has lost.
-async fn confirm_empty_archive(node: &Node, archive: &Archive) {
-    if !has_data_with_retry(node, archive).await {
+async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
+    if !archive_has_data_with_retry(node, archive).await {
         return;
     }
 
@@ -90,14 +91,16 @@ fn is_new_and_empty(node: &Node) -> bool {
         .history
         .as_ref()
         .is_some_and(|lineage| !lineage.ancestors.is_empty());
-    // A descendant has received its data from another cluster.
-    node.store().with_state(State::is_unused) && !node.is_descendant() && !has_ancestors
+    node.store().with_state(State::is_unused)
+        && !node.has_data_from_another_cluster()
+        && !has_ancestors
 }
 
-/// Repeats `has_data` until the archive can be read, and fails the readiness check meanwhile.
-async fn has_data_with_retry(node: &Node, archive: &Archive) -> bool {
+/// Repeats `archive_has_data` until the archive can be read, and fails the readiness check
+/// meanwhile.
+async fn archive_has_data_with_retry(node: &Node, archive: &Archive) -> bool {
     loop {
-        let error = match has_data(archive).await {
+        let error = match archive_has_data(archive).await {
             Ok(has_data) => return has_data,
             Err(error) => error,
         };
@@ -111,7 +114,7 @@ async fn has_data_with_retry(node: &Node, archive: &Archive) -> bool {
 }
 
 /// Whether any timeline goes beyond `State::FIRST_REVISION`, the revision of an empty store.
-async fn has_data(archive: &Archive) -> Result<bool, ArchiveError> {
+async fn archive_has_data(archive: &Archive) -> Result<bool, ArchiveError> {
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;
         let segment_revision = timeline.head.map(|head| head.to.revision);

@@ -16,8 +16,7 @@ use tokio::time::sleep;
 use super::{Archiver, record_result};
 use crate::node::change_stream::POLL_INTERVAL;
 
-/// Interval at which the archive is polled for a fence.
-const FENCE_INTERVAL: Duration = Duration::from_secs(1);
+const FENCE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read of the fence may take before a second one is started beside it.
 const HEDGED_READ_DELAY: Duration = Duration::from_secs(5);
 
@@ -64,7 +63,7 @@ impl Archiver<'_> {
                 "check the archive for a cluster that has taken over",
                 result,
             );
-            sleep(FENCE_INTERVAL).await;
+            sleep(FENCE_POLL_INTERVAL).await;
         }
     }
 
@@ -94,29 +93,26 @@ impl Archiver<'_> {
         let fence = self.read_fence(timeline).await?;
 
         let cluster_config = node.cluster_config();
+        let lineage = cluster_config.history.as_ref();
         // `source` is the cluster that this one follows or is fenced for. A primary has none.
         let (revision, source) = node
             .store()
             .with_state(|state| (state.revision(), state.source().copied()));
         let head = self.head().filter(|head| head.timeline == timeline);
-        let fence = fence.filter(|fence| {
-            is_fence_applicable(
-                *fence,
-                cluster_config.history.as_ref(),
-                head.as_ref(),
-                revision,
-            )
-        });
+        let fence =
+            fence.filter(|fence| is_fence_applicable(*fence, lineage, head.as_ref(), revision));
 
         let epoch = Epoch::from_revision(revision);
         // Without a lineage, a restore with a large --bump-revision looks like a forced promotion.
         // It may only be a test, so it must not mark the original cluster as replaced.
-        let may_be_test_restore =
-            cluster_config.history.is_none() && node.inner.restored_from.is_some();
-        if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {
-            node.fence_self(self.term, &cluster_config, fence).await?;
+        let may_be_test_restore = lineage.is_none() && node.inner.restored_from.is_some();
+        // A cluster is fenced by making the successor its source. `None` if no change is needed.
+        let new_source = fence.and_then(|fence| fence.successor.fence(revision, source));
+        if let Some(new_source) = new_source {
+            node.fence_self(self.term, &cluster_config, new_source)
+                .await?;
             tracing::warn!(
-                successor = format!("{:x}", fence.cluster_id),
+                successor = format!("{:x}", new_source.cluster_id),
                 "another cluster is taking over: this one rejects writes from now on"
             );
         } else if source.is_none()
@@ -124,11 +120,7 @@ impl Archiver<'_> {
             && *last_marked != Some((timeline, epoch))
         {
             self.archive
-                .replace_ancestors(
-                    node.identity().cluster_id,
-                    cluster_config.history.as_ref(),
-                    epoch,
-                )
+                .replace_ancestors(node.identity().cluster_id, lineage, epoch)
                 .await?;
             *last_marked = Some((timeline, epoch));
         }

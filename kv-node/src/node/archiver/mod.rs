@@ -45,17 +45,23 @@ use crate::{
 };
 
 /// Interval between segment uploads. Providers charge for each request.
-const SHIP_INTERVAL: Duration = Duration::from_millis(800);
+const UPLOAD_INTERVAL: Duration = Duration::from_millis(800);
 
-/// Runs the archiver whenever this node leads. Full backups are throttled in favour of `writes`.
-pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writes: WriteStats) {
+/// Runs the archiver whenever this node leads. Full backups are throttled when `write_stats` shows
+/// that writes slow down.
+pub(crate) async fn run(
+    node: Node,
+    archive: Archive,
+    options: CopyOptions,
+    write_stats: WriteStats,
+) {
     loop {
         let term = node.wait_for_leadership().await;
         let archiver = Archiver {
             node: &node,
             archive: &archive,
             options: &options,
-            writes: &writes,
+            write_stats: &write_stats,
             term,
             started_at: Instant::now(),
             state: Mutex::default(),
@@ -78,7 +84,7 @@ pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writ
     }
 }
 
-/// Updates the metrics and `copy_reports`, the node's status of archiving and replication.
+/// Publishes the archive's status in the metrics and in the node's status.
 fn publish_report(node: &Node, report: Option<copies::Archive>) {
     metrics::record_archive(report.as_ref().unwrap_or(&copies::Archive::default()));
     node.inner.copy_reports.lock().archive = report;
@@ -92,9 +98,8 @@ fn saturating_millis(duration: Duration) -> u64 {
 struct Archiver<'a> {
     node: &'a Node,
     archive: &'a Archive,
-    /// The flags for the archive, encryption and standby replication.
     options: &'a CopyOptions,
-    writes: &'a WriteStats,
+    write_stats: &'a WriteStats,
     term: u64,
     started_at: Instant,
     state: Mutex<ArchiverState>,
@@ -119,18 +124,36 @@ struct ArchiverState {
     backup: Option<RestorableBackup>,
     /// The damage that the last audit found. Cleared once the archive is restorable again.
     loss: Option<String>,
-    /// Whether the shipper has to look for the newest segment again.
-    is_head_lost: bool,
-    /// A timeline, and the first segment after the last damage that merging has found in it, or 0.
-    intact_from: (u32, u64),
+    /// Set when an audit finds the newest segment missing.
+    must_find_head_again: bool,
+    merge_start: MergeStart,
     /// The first and last revision that were compacted before they could be uploaded.
     gap: Option<(i64, i64)>,
     /// Whether the cluster is a standby, for which there is nothing to upload.
-    is_idle: bool,
+    is_idle_standby: bool,
     /// Whether uploads fail until an operator changes the flags.
     is_refused: bool,
     /// The archive's timelines as they were last listed, for the status report.
     timelines: Vec<copies::Timeline>,
+}
+
+/// Where merging of segments begins, so that it skips damaged ones.
+#[derive(Clone, Copy, Default)]
+struct MergeStart {
+    timeline: u32,
+    first_intact_segment: u64,
+}
+
+impl MergeStart {
+    /// The first segment after the last damage that merging has found in `timeline`, or 0 if it
+    /// has found none.
+    fn first_intact_segment_in(self, timeline: u32) -> u64 {
+        if self.timeline == timeline {
+            self.first_intact_segment
+        } else {
+            0
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -190,8 +213,8 @@ impl Archiver<'_> {
 
         // A delay of up to one upload interval is normal, and does not count as lag.
         let caught_up_at = state.caught_up_at.unwrap_or(self.started_at);
-        report.lag_ms = saturating_millis(caught_up_at.elapsed().saturating_sub(SHIP_INTERVAL));
-        publish_report(self.node, (!state.is_idle).then_some(report));
+        report.lag_ms = saturating_millis(caught_up_at.elapsed().saturating_sub(UPLOAD_INTERVAL));
+        publish_report(self.node, (!state.is_idle_standby).then_some(report));
     }
 
     fn head(&self) -> Option<Head> {
@@ -203,7 +226,7 @@ impl Archiver<'_> {
         loop {
             let started_at = Instant::now();
             let shipped = self.upload_next_segment(&mut shipper).await;
-            self.record_rejection(shipped.as_ref().err());
+            self.record_refusal(shipped.as_ref().err());
             let shipped = record_result(
                 &self.upload_failure,
                 "upload changes to the archive",
@@ -211,27 +234,27 @@ impl Archiver<'_> {
             );
             self.record_upload(&shipper, shipped, started_at);
 
-            let has_more = matches!(shipped, Some(Shipped::Some | Shipped::Gap(_)));
-            if !has_more {
-                sleep_until(started_at + SHIP_INTERVAL).await;
+            let has_more_to_upload = matches!(shipped, Some(Shipped::Some | Shipped::Gap(_)));
+            if !has_more_to_upload {
+                sleep_until(started_at + UPLOAD_INTERVAL).await;
             }
         }
     }
 
     async fn upload_next_segment(&self, shipper: &mut Shipper) -> Result<Shipped, ArchiveError> {
         let node = self.node;
-        let is_idle = {
+        let is_idle_standby = {
             let mut state = self.state.lock();
             shipper.observe_timeline(state.newest_timeline);
-            if std::mem::take(&mut state.is_head_lost) {
+            if std::mem::take(&mut state.must_find_head_again) {
                 shipper.forget_head();
                 state.head = None;
             }
             // A standby without a timeline never creates one, so it need not query the archive
             // again.
-            state.is_idle && node.is_standby()
+            state.is_idle_standby && node.is_standby()
         };
-        if is_idle || node.is_becoming_standby() || node.is_seeding() {
+        if is_idle_standby || node.is_becoming_standby() || node.is_seeding() {
             return Ok(Shipped::Nothing);
         }
 
@@ -247,8 +270,9 @@ impl Archiver<'_> {
         Ok(shipped)
     }
 
-    /// Notes whether the archive belongs to another cluster (is foreign), or a key is unusable.
-    fn record_rejection(&self, error: Option<&ArchiveError>) {
+    /// Records whether the upload failed for a reason that an operator must fix: the archive is
+    /// foreign (it belongs to another cluster), or an encryption key is missing or unusable.
+    fn record_refusal(&self, error: Option<&ArchiveError>) {
         let is_foreign = matches!(error, Some(ArchiveError::Foreign));
         let reports = &self.node.inner.copy_reports;
         reports
@@ -277,12 +301,15 @@ impl Archiver<'_> {
         });
         state.head = shipper.head().cloned().or(previous_head);
         state.timeline = shipper.timeline().or(state.timeline);
-        state.is_idle = shipped == Some(Shipped::Nothing) && state.head.is_none();
+        // `Shipped::Nothing` means that the cluster is a standby, and `Shipped::All` that the
+        // upload has caught up.
+        state.is_idle_standby = shipped == Some(Shipped::Nothing) && state.head.is_none();
 
         match (shipped, shipper.head()) {
             (Some(Shipped::All | Shipped::Nothing), _) => state.caught_up_at = Some(started_at),
-            (Some(Shipped::Gap(after)), Some(head)) => {
-                let (first, last) = *state.gap.insert((after + 1, head.header.to.revision));
+            (Some(Shipped::Gap(revision_before_gap)), Some(head)) => {
+                let (first, last) = (revision_before_gap + 1, head.header.to.revision);
+                state.gap = Some((first, last));
                 let text = format!(
                     "The archive lacks revisions {first} to {last}, which were compacted before they were uploaded"
                 );

@@ -2,8 +2,8 @@
 //! the cluster configuration. A leader that lacks them refuses to upload and warns, instead of
 //! silently archiving less. Only the flag value `none` removes a setting.
 //!
-//! The archive is a continuous backup. `CopyOptions` has the flags, in which `recipients` are the
-//! public keys for encryption. An amendment is a log entry that changes the cluster configuration.
+//! The archive is a continuous backup, and `recipients` are the public keys for its encryption. An
+//! amendment is a log entry that changes the cluster configuration.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ fn apply_flags(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
     }
 }
 
-/// Whether a node with these flags would write a plain copy of a cluster that encrypts them.
+/// Whether a node with these flags would write unencrypted backups, although the cluster requires
+/// encryption.
 pub(crate) fn lacks_encryption_key(options: &CopyOptions, cluster_config: &ClusterConfig) -> bool {
     cluster_config.is_encrypted && options.recipients.is_empty() && !options.stops_encrypting
 }
@@ -65,8 +66,8 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         desired != *cluster_config
     };
 
-    let mut cluster_configs = node.inner.cluster_config.clone();
-    while cluster_configs
+    let mut config_updates = node.inner.cluster_config.clone();
+    while config_updates
         .wait_for(|cluster_config| {
             needs_update(cluster_config)
                 || unmaintained_archive_url(&options, cluster_config).is_some()
@@ -82,22 +83,20 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
 
         let current_config = node.cluster_config();
         if needs_update(&current_config) && node.can_amend_config() {
-            let accompanying_command = None;
             let amendment = LogCommand::Amend(
-                current_config.prepare_amendment(accompanying_command, |cluster_config| {
-                    apply_flags(&options, cluster_config)
-                }),
+                current_config
+                    .prepare_amendment(|cluster_config| apply_flags(&options, cluster_config)),
             );
             if let Err(error) = node.propose_and_wait_in_term(term, &amendment).await {
                 tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
         } else if let Some(url) = unmaintained_archive_url(&options, &current_config) {
-            warn_while_leading(&node, term, url).await;
+            report_missing_flag_while_leading(&node, term, url).await;
         }
     }
 }
 
-async fn warn_while_leading(node: &Node, term: u64, url: String) {
+async fn report_missing_flag_while_leading(node: &Node, term: u64, url: String) {
     tracing::warn!(archive = url, "{NOT_ARCHIVING}");
 
     let started_at = Instant::now();
@@ -137,13 +136,13 @@ mod tests {
 
     use super::*;
 
-    const KEY: &str = "age13u3pzerdsg55cj45e4uveltnlprs3f0ar4m630gydjkx97klu5cq6tvrln";
+    const PUBLIC_KEY: &str = "age13u3pzerdsg55cj45e4uveltnlprs3f0ar4m630gydjkx97klu5cq6tvrln";
 
     #[test]
     fn missing_flag_is_rejected_and_only_none_disables_the_setting() {
         let all_flags = CopyOptions {
             archive: Some(Archive::open("file:///archive").unwrap()),
-            recipients: Recipients::parse([KEY]).unwrap(),
+            recipients: Recipients::parse([PUBLIC_KEY]).unwrap(),
             ..CopyOptions::default()
         };
         let no_flags = CopyOptions::default();
@@ -154,6 +153,7 @@ mod tests {
         };
 
         let mut cluster_config = ClusterConfig::default();
+        // Each row is a new leader, which inherits the configuration from the rows above.
         for (leader_flags, is_refused) in [
             (&no_flags, false),
             (&all_flags, false),

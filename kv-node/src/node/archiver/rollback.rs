@@ -62,9 +62,8 @@ impl Archiver<'_> {
             "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {common_revision}"
         ));
 
-        let attached_command = None;
         let is_forced = false;
-        let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
+        let amendment = current_config.prepare_amendment(|cluster_config| {
             let lineage = Lineage::new(rand::random(), self.node.store().revision());
             cluster_config.history = Some(lineage.forked_from(
                 current_config.history.as_ref(),
@@ -91,26 +90,40 @@ fn find_successor(timelines: &[Timeline], local_id: u64, local_lineage: &Lineage
         return Some(successor_id);
     }
 
-    // The latest primary is the one after the most promotions, and in a tie another cluster rather
-    // than this one. It is a successor only if this cluster has not seen that promotion.
-    let primaries =
-        lineage_timelines().filter_map(|timeline| last_primary(timeline.head.as_ref()?));
-    let (promotions, cluster_id) =
-        primaries.max_by_key(|&(promotions, id)| (promotions, id != local_id))?;
-    (promotions > local_lineage.promotions && cluster_id != local_id).then_some(cluster_id)
+    // The latest primary is the one with the most promotions. In a tie, another cluster wins over
+    // this one. It is a successor only if this cluster has not seen that promotion.
+    let latest = lineage_timelines()
+        .filter_map(|timeline| last_primary(timeline.head.as_ref()?))
+        .max_by_key(|primary| (primary.promotions, primary.cluster_id != local_id))?;
+    let is_successor =
+        latest.promotions > local_lineage.promotions && latest.cluster_id != local_id;
+    is_successor.then_some(latest.cluster_id)
 }
 
-/// The last primary that a segment knows of: the number of promotions that led to it, and its
-/// cluster ID.
-fn last_primary(head: &Header) -> Option<(u64, u64)> {
-    let promotions = head.lineage()?.promotions;
+/// A cluster that is or was the primary of a lineage.
+struct Primary {
+    cluster_id: u64,
+    /// The number of promotions in the lineage, up to and including that of this cluster.
+    promotions: u64,
+}
+
+/// The latest primary according to the header of a segment.
+fn last_primary(head: &Header) -> Option<Primary> {
+    let mut promotions = head.lineage()?.promotions;
+    // `source` is the cluster that the writer follows or is fenced for. A primary has none.
     let Some(source) = head.source else {
-        return Some((promotions, head.cluster_id));
+        return Some(Primary {
+            cluster_id: head.cluster_id,
+            promotions,
+        });
     };
 
     // A fenced cluster counts its successor's promotion only once it follows that cluster.
     if source.awaits_successor() || source.has_diverged() {
-        return Some((promotions + 1, source.cluster_id));
+        promotions += 1;
     }
-    Some((promotions, source.cluster_id))
+    Some(Primary {
+        cluster_id: source.cluster_id,
+        promotions,
+    })
 }

@@ -1,8 +1,7 @@
 //! Supplies a node's committed changes to the archive's shipper, including the final upload at
 //! shutdown.
 //!
-//! The shipper uploads changes in batches, called segments. `CopyOptions` holds the node's archive
-//! and standby settings.
+//! The shipper uploads changes in batches, called segments.
 
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use crate::node::{Node, change_stream::CopyOptions};
 
 /// Timeout for the final upload at shutdown.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The next leader may be stopping as well, so a node that has led this recently uploads what it
-/// has.
+/// A node that was the leader within this time makes a final upload at shutdown, because the next
+/// leader may be stopping as well.
 const RECENT_LEADER_WINDOW: Duration = Duration::from_secs(30);
 
 /// A node, as the archive's shipper sees it.
@@ -49,7 +48,7 @@ impl Cluster for ChangeSource<'_> {
 
     /// Whether the cluster got its data from another one, by a restore or as a standby.
     fn is_descendant(&self) -> bool {
-        self.node.is_descendant()
+        self.node.has_data_from_another_cluster()
     }
 
     async fn catch_up(&self) -> Result<(), ArchiveError> {
@@ -94,6 +93,7 @@ impl Cluster for ChangeSource<'_> {
             })
     }
 
+    /// The Raft terms of the applied log entries, by which the shipper detects a rollback.
     fn terms(&self) -> Option<LogTerms> {
         self.node.applied_terms()
     }

@@ -6,8 +6,7 @@
 //!
 //! The archive is the continuous backup that the leader uploads. A sweep deletes compacted records
 //! from the disk, and `limit_sweeps` sets the revision up to which it may. A `Checkpoint` describes
-//! the retained revisions, so that the store recognizes them after a restart. `CopyOptions` and
-//! `Node::copies` are the flags and the status of archiving and of replication between clusters.
+//! the retained revisions, so that the store recognizes them after a restart.
 
 use std::{
     fs, io,
@@ -41,10 +40,10 @@ use crate::{
 const RPC_NAME: &str = "archived-revision";
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The answer if the archive needs no revision.
-const NOTHING_NEEDED: i64 = i64::MAX;
-/// The file in the data directory with the [`Checkpoint`]. Earlier releases expect any name that
-/// begins with `revisions.`.
-const FILE: &str = "revisions.unarchived";
+const NO_REVISIONS_NEEDED: i64 = i64::MAX;
+/// The file in the data directory with the [`Checkpoint`]. Its name begins with `revisions.`,
+/// because earlier releases accept any such file there.
+const CHECKPOINT_FILE: &str = "revisions.unarchived";
 
 /// The share of the quota at which the revisions are given up. It is below that of the quota
 /// warning.
@@ -77,8 +76,8 @@ pub(crate) fn register_rpc(
     )
 }
 
-/// Holds back sweeps, and returns the task that releases them; `None` without an archive. Must be
-/// called before the tasks start that sweep or archive.
+/// Blocks all sweeps, and returns the task that allows them as the archive advances; `None` without
+/// an archive. Must be called before the tasks that sweep or archive are started.
 pub(crate) fn start(
     node: Node,
     options: CopyOptions,
@@ -89,11 +88,11 @@ pub(crate) fn start(
         return None;
     }
 
-    let checkpoint_path = data_dir.join(FILE);
+    let checkpoint_path = data_dir.join(CHECKPOINT_FILE);
     // Allow no sweep at all until it is known how far the archive has got.
     retained::limit_sweeps(node.store(), State::NEVER_COMPACTED);
     if let Err(error) = block_in_place(|| resume_from_checkpoint(node.store(), &checkpoint_path)) {
-        tracing::warn!(%error, "cannot use {FILE}, so this node cannot archive revisions that are already compacted");
+        tracing::warn!(%error, "cannot use {CHECKPOINT_FILE}, so this node cannot archive revisions that are already compacted");
     }
 
     let retainer = RevisionRetainer {
@@ -121,8 +120,8 @@ fn has_archive(node: &Node, options: &CopyOptions) -> bool {
         || (node.cluster_config().archive.is_some() && !options.stops_archiving)
 }
 
-/// The last revision in the archive, or `NOTHING_NEEDED` if the cluster has no archive of its own.
-/// `None` if this node does not lead, or does not know the revision yet.
+/// The last revision in the archive, or `NO_REVISIONS_NEEDED` if the cluster has no archive of its
+/// own. `None` if this node does not lead, or does not know the revision yet.
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
     match node.copies().archive {
@@ -134,10 +133,10 @@ fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
                 .is_archive_foreign
                 .load(Ordering::Relaxed) =>
         {
-            Some(NOTHING_NEEDED)
+            Some(NO_REVISIONS_NEEDED)
         }
         Some(report) => report.revision,
-        None => (!has_archive(node, options)).then_some(NOTHING_NEEDED),
+        None => (!has_archive(node, options)).then_some(NO_REVISIONS_NEEDED),
     }
 }
 
@@ -161,7 +160,7 @@ impl RevisionRetainer {
     async fn retain_while_needed(&self) {
         let store = self.node.store();
         let started_at = Instant::now();
-        let mut checkpointed = None;
+        let mut checkpointed_revisions = None;
 
         while let Some(revisions) = retained::retained_range(store) {
             if !self.is_needed_by_archive(&revisions).await {
@@ -175,28 +174,28 @@ impl RevisionRetainer {
                 return retained::limit_sweeps(store, revisions.end);
             }
 
-            if checkpointed.as_ref() != Some(&revisions) {
+            if checkpointed_revisions.as_ref() != Some(&revisions) {
                 self.save_checkpoint().await;
-                checkpointed = Some(revisions);
+                checkpointed_revisions = Some(revisions);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether the next revision that the archive needs may be one of these, which is assumed while
-    /// the leader does not say. If the archive ends earlier, this node cannot close the gap anyway.
+    /// Whether the next revision that the archive needs is in `revisions`. Also true if the leader
+    /// gives no answer. If the archive ends earlier, this node cannot close the gap anyway.
     async fn is_needed_by_archive(&self, revisions: &Range<i64>) -> bool {
         let archived = self.fetch_archived_revision().await;
         archived.is_none_or(|archived| (revisions.start - 1..revisions.end).contains(&archived))
     }
 
-    fn reason_to_give_up(&self, kept_since: Instant) -> Option<&'static str> {
+    fn reason_to_give_up(&self, retained_since: Instant) -> Option<&'static str> {
         let space = &self.node.inner.space;
         if space.used_bytes() >= space.quota_bytes() / 100 * UNARCHIVED_QUOTA_PERCENT {
             Some("the quota is nearly used up")
         } else if space.free_disk_bytes() < UNARCHIVED_FREE_BYTES_MIN {
             Some("the disk is nearly full")
-        } else if kept_since.elapsed() >= UNARCHIVED_TIME_MAX {
+        } else if retained_since.elapsed() >= UNARCHIVED_TIME_MAX {
             Some("they have been kept for a day")
         } else if self.node.store().damage().is_some() {
             Some("the repair of the store may depend on it")
@@ -225,7 +224,7 @@ impl RevisionRetainer {
                 Ok(revision) => return revision,
                 // A leader of an earlier release does not archive compacted revisions, so this node
                 // need not retain any.
-                Err(ControlError::Unsupported { .. }) => return Some(NOTHING_NEEDED),
+                Err(ControlError::Unsupported { .. }) => return Some(NO_REVISIONS_NEEDED),
                 Err(error) => {
                     tracing::debug!(%error, "cannot ask the leader for the archived revision")
                 }
@@ -240,12 +239,14 @@ impl RevisionRetainer {
         if let Ok(Err(error)) =
             spawn_blocking(move || write_checkpoint(&store, &checkpoint_path)).await
         {
-            tracing::warn!(%error, "cannot save {FILE}, which the archive needs after a restart");
+            tracing::warn!(%error, "cannot save {CHECKPOINT_FILE}, which the archive needs after a restart");
         }
     }
 }
 
 fn write_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
+    // The store verifies the checkpoint against the number of records of these revisions, and the
+    // first of them whose author (the client that wrote it) is recorded.
     let Checkpoint {
         revisions,
         records,

@@ -15,7 +15,7 @@ use kv_core::internals::Epoch;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 
-use super::{Archiver, RestorableBackup, record_result, span_id};
+use super::{Archiver, MergeStart, RestorableBackup, record_result, span_id};
 use crate::{
     consensus::raft::snapshot_transfer::rate_limiter::RateLimiter,
     node::{change_stream::POLL_INTERVAL, maintenance::backup},
@@ -60,7 +60,7 @@ impl Archiver<'_> {
                 });
 
             if is_due {
-                let result = self.back_up_if_due(&mut auditor, &head).await;
+                let result = self.audit_and_back_up_if_due(&mut auditor, &head).await;
                 record_result(
                     &self.backup_failure,
                     "upload a full backup to the archive",
@@ -73,15 +73,14 @@ impl Archiver<'_> {
 
     /// Audits the timeline, and uploads a full backup if there is none, if the next one is due, or
     /// if damage keeps the head from being restored.
-    async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
-        // Tell the auditor where the last damage that merging has found in this timeline ends. 0
-        // means that it has found none.
-        let (timeline, intact_from) = self.state.lock().intact_from;
-        auditor.intact_from = if timeline == head.timeline {
-            intact_from
-        } else {
-            0
-        };
+    async fn audit_and_back_up_if_due(
+        &self,
+        auditor: &mut Auditor,
+        head: &Head,
+    ) -> Result<(), ArchiveError> {
+        // The auditor reads few segments, so it relies on merging to find damaged ones.
+        let merge_start = self.state.lock().merge_start;
+        auditor.intact_from = merge_start.first_intact_segment_in(head.timeline);
 
         let audit = auditor
             .audit(
@@ -103,7 +102,7 @@ impl Archiver<'_> {
             AuditResult::NoHead(damage) => {
                 self.record_loss(&damage);
                 // The shipper must find the newest segment again before a backup can follow it.
-                self.state.lock().is_head_lost = true;
+                self.state.lock().must_find_head_again = true;
                 return Ok(());
             }
         }
@@ -150,8 +149,8 @@ impl Archiver<'_> {
             ArchiveError::Cluster("the store has no complete state now".to_owned())
         })?;
 
-        // Throttle the stream, and end it after the last chunk.
-        let initial_state = Some((Box::pin(chunks), RateLimiter::new(self.writes.clone())));
+        // Throttle the stream. The state becomes `None` after the last chunk, which ends it.
+        let initial_state = Some((Box::pin(chunks), RateLimiter::new(self.write_stats.clone())));
         let chunks = stream::try_unfold(initial_state, |state| async move {
             let Some((mut chunks, mut limiter)) = state else {
                 return Ok(None);
@@ -188,8 +187,8 @@ impl Archiver<'_> {
     }
 
     pub(super) async fn run_cleanup(&self) {
-        let mut merged_head = None;
-        let mut expired_at: Option<Instant> = None;
+        let mut head_at_last_merge = None;
+        let mut last_expiry_at: Option<Instant> = None;
         let mut refreshed_at: Option<Instant> = None;
         let mut newest_timeline = 0;
         let mut newest_timeline_seen_at = Instant::now();
@@ -206,34 +205,35 @@ impl Archiver<'_> {
             let Some(head) = self.head() else { continue };
 
             let cleanup = async {
-                let number = self.archive.timeline_numbers().await?.pop().unwrap_or(0);
-                self.state.lock().newest_timeline = number;
-                if number != newest_timeline {
-                    newest_timeline = number;
+                // Timelines are numbered from 1, so 0 means that there is none.
+                let last_listed = self.archive.timeline_numbers().await?.pop().unwrap_or(0);
+                self.state.lock().newest_timeline = last_listed;
+                if last_listed != newest_timeline {
+                    newest_timeline = last_listed;
                     newest_timeline_seen_at = Instant::now();
                 }
 
                 // After a new timeline appears, list them more often, to see whether the cluster of
                 // an older one is still writing. Timeline 1 has no older one.
                 let has_new_timeline =
-                    number > 1 && newest_timeline_seen_at.elapsed() < IDLE_INTERVAL;
+                    newest_timeline > 1 && newest_timeline_seen_at.elapsed() < IDLE_INTERVAL;
                 if has_new_timeline || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
                     self.refresh_timelines().await?;
                     refreshed_at = Some(Instant::now());
                 }
 
-                if merged_head.as_ref() != Some(&head) {
+                if head_at_last_merge.as_ref() != Some(&head) {
                     self.merge_segments(head.timeline).await?;
-                    merged_head = Some(head.clone());
+                    head_at_last_merge = Some(head.clone());
                 }
 
                 let expiry_interval =
                     EXPIRY_INTERVAL.min(self.options.retention / RUNS_PER_RETENTION);
-                if expired_at.is_none_or(|at| at.elapsed() >= expiry_interval) {
+                if last_expiry_at.is_none_or(|at| at.elapsed() >= expiry_interval) {
                     self.archive
                         .expire(&head, self.node.unix_ms(), self.options.retention)
                         .await?;
-                    expired_at = Some(Instant::now());
+                    last_expiry_at = Some(Instant::now());
                 }
                 Ok::<(), ArchiveError>(())
             };
@@ -243,15 +243,17 @@ impl Archiver<'_> {
 
     /// Merges the segments of a timeline, from the first one after the last known damage.
     async fn merge_segments(&self, timeline: u32) -> Result<(), ArchiveError> {
-        let (intact_timeline, intact_from) = self.state.lock().intact_from;
-        let mut from = if intact_timeline == timeline {
-            intact_from
-        } else {
-            0
+        let merge_start = self.state.lock().merge_start;
+        let mut first_intact_segment = merge_start.first_intact_segment_in(timeline);
+        let result = self
+            .archive
+            .merge_from(timeline, &mut first_intact_segment)
+            .await;
+        self.state.lock().merge_start = MergeStart {
+            timeline,
+            first_intact_segment,
         };
-        let merged = self.archive.merge_from(timeline, &mut from).await;
-        self.state.lock().intact_from = (timeline, from);
-        merged
+        result
     }
 
     /// Refreshes the list of timelines in the status report.
@@ -293,6 +295,7 @@ impl Archiver<'_> {
     }
 }
 
+/// Converts a restorable revision and its time for the status report.
 fn to_report_point(reached: Reached) -> copies::Point {
     let mut point = copies::Point::default();
     point.revision = reached.revision;

@@ -1,8 +1,6 @@
 //! Raises and clears the alarm NOSPACE automatically, for the leader.
 //!
 //! A follower without disk space raises no alarm: it pauses, and clients are not affected.
-//!
-//! `Alarm::by_itself` marks an alarm that was raised automatically, not by an administrator.
 
 use std::time::Duration;
 
@@ -14,6 +12,11 @@ use crate::{consensus::raft::leader::Leader, node::Node};
 /// How often a node checks its alarms.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Whether a node raised the alarm, rather than an administrator.
+fn is_automatic(alarm: &Alarm) -> bool {
+    alarm.by_itself
+}
+
 /// The alarm to raise or clear next, if any. `alarms` are the raised ones, `local_id` is this
 /// member.
 fn next_alarm_change(
@@ -22,16 +25,17 @@ fn next_alarm_change(
     is_leader: bool,
     is_full: bool,
 ) -> Option<AlarmChange> {
-    let raised = alarms
+    let local_alarm = alarms
         .iter()
         .find(|alarm| alarm.member_id == local_id && alarm.kind == AlarmKind::NoSpace);
     let clear = |alarm: &Alarm| AlarmChange {
         alarm: *alarm,
         raise: false,
     };
+    let needs_alarm = is_leader && is_full;
 
-    match raised {
-        None if is_leader && is_full => Some(AlarmChange {
+    match local_alarm {
+        None if needs_alarm => Some(AlarmChange {
             alarm: Alarm {
                 member_id: local_id,
                 kind: AlarmKind::NoSpace,
@@ -39,14 +43,14 @@ fn next_alarm_change(
             },
             raise: true,
         }),
-        Some(alarm) if alarm.by_itself && !(is_leader && is_full) => Some(clear(alarm)),
+        Some(alarm) if is_automatic(alarm) && !needs_alarm => Some(clear(alarm)),
         // Only the leader raises alarms automatically. An earlier leader may have stopped before it
         // could clear its own.
         _ if is_leader => {
-            let orphan = alarms
+            let former_leader_alarm = alarms
                 .iter()
-                .find(|alarm| alarm.by_itself && alarm.member_id != local_id);
-            orphan.map(clear)
+                .find(|alarm| is_automatic(alarm) && alarm.member_id != local_id);
+            former_leader_alarm.map(clear)
         }
         _ => None,
     }
@@ -69,7 +73,7 @@ pub(crate) async fn run(node: Node) {
         };
         assert!(is_leader || !change.raise, "only the leader raises alarms");
         assert!(
-            change.alarm.by_itself,
+            is_automatic(&change.alarm),
             "an administrator's alarm is never changed automatically"
         );
 
@@ -86,23 +90,32 @@ pub(crate) async fn run(node: Node) {
 mod tests {
     use super::*;
 
-    fn alarm(member_id: u64, is_automatic: bool) -> Alarm {
+    const LOCAL_ID: u64 = 1;
+
+    fn automatic_alarm(member_id: u64) -> Alarm {
         Alarm {
             member_id,
             kind: AlarmKind::NoSpace,
-            by_itself: is_automatic,
+            by_itself: true,
+        }
+    }
+
+    fn manual_alarm(member_id: u64) -> Alarm {
+        Alarm {
+            by_itself: false,
+            ..automatic_alarm(member_id)
         }
     }
 
     #[test]
     fn automatic_alarm_is_raised_only_while_the_leader_is_full() {
         let raise = Some(AlarmChange {
-            alarm: alarm(1, true),
+            alarm: automatic_alarm(LOCAL_ID),
             raise: true,
         });
         let clear = |id| {
             Some(AlarmChange {
-                alarm: alarm(id, true),
+                alarm: automatic_alarm(id),
                 raise: false,
             })
         };
@@ -111,18 +124,29 @@ mod tests {
             (vec![], true, true, raise),
             (vec![], true, false, None),
             (vec![], false, true, None),
-            (vec![alarm(1, true)], true, true, None),
-            (vec![alarm(1, true)], true, false, clear(1)),
-            // The next leader decides for itself.
-            (vec![alarm(1, true)], false, true, clear(1)),
-            (vec![alarm(1, false)], true, false, None),
-            (vec![alarm(2, true)], true, false, clear(2)),
-            (vec![alarm(9, true)], true, false, clear(9)),
-            (vec![alarm(9, true)], false, false, None),
-            (vec![alarm(9, false)], true, false, None),
+            (vec![automatic_alarm(LOCAL_ID)], true, true, None),
+            (
+                vec![automatic_alarm(LOCAL_ID)],
+                true,
+                false,
+                clear(LOCAL_ID),
+            ),
+            // A former leader clears its alarm, even though it is still full.
+            (
+                vec![automatic_alarm(LOCAL_ID)],
+                false,
+                true,
+                clear(LOCAL_ID),
+            ),
+            (vec![manual_alarm(LOCAL_ID)], true, false, None),
+            // The leader, and only the leader, clears the automatic alarms of other members.
+            (vec![automatic_alarm(2)], true, false, clear(2)),
+            (vec![automatic_alarm(9)], true, false, clear(9)),
+            (vec![automatic_alarm(9)], false, false, None),
+            (vec![manual_alarm(9)], true, false, None),
         ] {
             assert_eq!(
-                next_alarm_change(&alarms, 1, is_leader, is_full),
+                next_alarm_change(&alarms, LOCAL_ID, is_leader, is_full),
                 expected,
                 "{alarms:?} {is_leader} {is_full}"
             );

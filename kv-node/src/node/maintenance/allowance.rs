@@ -20,7 +20,7 @@ use crate::{
     runtime::blocking::spawn_blocking,
 };
 
-/// The call with which a member asks the leader.
+/// The call with which a member asks the leader for the allowance.
 const RPC_NAME: &str = "quota-allowance";
 /// Pause between two updates of the allowance, as long as there is one.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,6 +43,7 @@ pub(crate) fn register_rpc(
         RPC_NAME,
         space,
         move |space, request: AllowanceRequest| async move {
+            // Only members of this cluster get an answer.
             Ok(space
                 .allowance()
                 .bytes()
@@ -55,18 +56,18 @@ pub(crate) fn register_rpc(
 pub(crate) fn start(
     node: Node,
     client: ControlClient,
-    local: Arc<Mutex<LocalNode>>,
+    local_node: Arc<Mutex<LocalNode>>,
 ) -> impl Future<Output = ()> {
-    let saved = Allowance::from_bytes(local.lock().identity().quota_allowance);
-    node.inner.space.set_allowance(saved);
-    sync_with_leader(node, client, local, saved)
+    let saved_allowance = Allowance::from_bytes(local_node.lock().identity().quota_allowance);
+    node.inner.space.set_allowance(saved_allowance);
+    sync_with_leader(node, client, local_node, saved_allowance)
 }
 
 async fn sync_with_leader(
     node: Node,
     client: ControlClient,
-    local: Arc<Mutex<LocalNode>>,
-    mut saved: Allowance,
+    local_node: Arc<Mutex<LocalNode>>,
+    mut saved_allowance: Allowance,
 ) {
     let mut roles = RoleWatcher::new(&node.inner.raft);
     loop {
@@ -84,22 +85,23 @@ async fn sync_with_leader(
 
         if let Some(allowance) = leader_allowance {
             node.inner.space.set_allowance(allowance);
-            if allowance != saved && save(&local, allowance).await {
-                saved = allowance;
+            if allowance != saved_allowance && persist_allowance(&local_node, allowance).await {
+                saved_allowance = allowance;
             }
         }
 
-        // Only another leader can bring back an allowance that has ended.
-        let has_ended = leader_allowance == Some(Allowance::NONE) && saved == Allowance::NONE;
+        // Once the allowance is zero, only a new leader can raise it, so polling stops until then.
+        let is_allowance_zero =
+            leader_allowance == Some(Allowance::NONE) && saved_allowance == Allowance::NONE;
         tokio::select! {
             biased;
             changed = roles.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(UPDATE_INTERVAL), if !has_ended => {}
+            () = tokio::time::sleep(UPDATE_INTERVAL), if !is_allowance_zero => {}
         }
     }
 }
 
-/// The decision of this node as the leader; `None` if it cannot make one now.
+/// The allowance that the store needs; `None` if the read barrier fails.
 async fn compute_as_leader(node: &Node) -> Option<Allowance> {
     let space = &node.inner.space;
     if space.allowance() != Allowance::NONE {
@@ -112,7 +114,7 @@ async fn compute_as_leader(node: &Node) -> Option<Allowance> {
     Some(space.needed_allowance())
 }
 
-/// The decision of the leader; `None` if it has made none yet, or does not respond.
+/// The leader's allowance; `None` if it has not decided on one yet, or does not respond.
 async fn fetch_from_leader(
     node: &Node,
     client: &ControlClient,
@@ -138,10 +140,10 @@ async fn fetch_from_leader(
 }
 
 /// Persists the allowance. Returns `false` on failure, such as on a full disk.
-async fn save(local: &Arc<Mutex<LocalNode>>, allowance: Allowance) -> bool {
-    let local = local.clone();
+async fn persist_allowance(local_node: &Arc<Mutex<LocalNode>>, allowance: Allowance) -> bool {
+    let local_node = local_node.clone();
     let result = spawn_blocking(move || {
-        local
+        local_node
             .lock()
             .update(|identity| identity.quota_allowance = allowance.bytes())
     })

@@ -8,9 +8,8 @@
 //! takes part, as if the first entry of the log had contained it. The founders are those of the
 //! node's flags, unless the restore has named them ([`Founder`]).
 //!
-//! A founder is an initial member of a cluster. `Changes` says how the restored data differ from
-//! the backup. A backup also records the authors of revisions (user, address and time), and the
-//! lineage ID, which identifies the cluster's history of writes.
+//! A founder is an initial member of a cluster. A backup also records the authors of revisions
+//! (user, address and time), and the lineage ID, which identifies the cluster's history of writes.
 
 use std::{
     collections::BTreeMap,
@@ -23,13 +22,13 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::{
-    BackupError, Changes, Founder, RESTORE_FILE,
+    BackupError, Changes as RestoreChanges, Founder, RESTORE_FILE,
     etcd::{self, Database, Summary},
     internals::{BackupOrigin, LogTerms, Term, write_with_origin},
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
-use kv_process::{panics::as_here, plain::Plain};
+use kv_process::{panics::as_here as inherit_panic_handling, plain::Plain};
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
@@ -53,11 +52,10 @@ use crate::{
 
 /// Number of chunks buffered for a slow client.
 const QUEUED_CHUNKS_MAX: usize = 2;
-/// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it
-/// contains can be compacted, so the store would grow up to its quota.
+/// A backup is aborted if its client reads nothing for this long. Until a backup ends, nothing that
+/// it contains can be compacted, so the store would grow up to its quota.
 const UNREAD_MAX: Duration = Duration::from_secs(120);
-/// How often a restore logs its progress.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A chunk of a backup that is being sent.
 #[derive(Debug)]
@@ -114,11 +112,11 @@ pub(crate) fn log_terms(history: &TermHistory) -> Option<LogTerms> {
     })
 }
 
-/// Implements `stream_from_store` and `stream_from_node`. Without `log`, the backup records no
-/// terms, and a lineage ID only if the cluster configuration has one.
+/// Implements `stream_from_store` and `stream_from_node`. Without `term_history`, the backup
+/// records no terms, and a lineage ID only if the cluster configuration has one.
 async fn start_stream(
     store: Store,
-    log: Option<TermHistory>,
+    term_history: Option<TermHistory>,
     idle_timeout: Duration,
 ) -> (
     Option<Position>,
@@ -126,8 +124,8 @@ async fn start_stream(
 ) {
     // A simulation has only one thread, and its stores are small. So the queue takes the whole
     // backup there.
-    let is_inline = kv_store::internals::is_driven_by_caller(&store);
-    let (sender, receiver) = mpsc::channel(if is_inline {
+    let is_simulated = kv_store::internals::is_driven_by_caller(&store);
+    let (sender, receiver) = mpsc::channel(if is_simulated {
         Semaphore::MAX_PERMITS
     } else {
         QUEUED_CHUNKS_MAX
@@ -155,9 +153,12 @@ async fn start_stream(
         }));
 
         let result = view.and_then(|view| {
-            write_view(&view, log.as_ref(), || !sender.is_closed(), &mut |chunk| {
-                send(Ok(chunk))
-            })
+            encode_snapshot(
+                &view,
+                term_history.as_ref(),
+                || !sender.is_closed(),
+                &mut |chunk| send(Ok(chunk)),
+            )
         });
         match result {
             Ok(()) => metrics::record_backup_duration(started.elapsed()),
@@ -167,11 +168,10 @@ async fn start_stream(
         }
     };
 
-    if is_inline {
+    if is_simulated {
         produce_chunks();
     } else {
-        // `as_here` makes the other thread handle panics as this one does.
-        tokio::task::spawn_blocking(as_here(produce_chunks));
+        tokio::task::spawn_blocking(inherit_panic_handling(produce_chunks));
     }
     (
         position_receiver.await.ok().flatten(),
@@ -181,15 +181,16 @@ async fn start_stream(
 
 /// Passes the chunks of a backup to `send` until it returns `false`.
 /// Also stops, even before the first chunk, once `has_receiver` returns `false`.
-fn write_view(
+fn encode_snapshot(
     view: &SnapshotView,
-    log: Option<&TermHistory>,
+    term_history: Option<&TermHistory>,
     has_receiver: impl Fn() -> bool,
     send: &mut impl FnMut(BackupChunk) -> bool,
 ) -> Result<(), StoreFault> {
     let header = view.header();
     let point =
         RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
+    // The index and the term of the last applied entry.
     let applied = point
         .last_applied
         .map_or((0, 0), |id| (id.index, **id.committed_leader_id()));
@@ -202,13 +203,16 @@ fn write_view(
     let lineage = ClusterConfig::decode(&point.cluster_config)
         .ok()
         .and_then(|cluster_config| cluster_config.history);
+    // The cluster that this one replicates, if it is a standby.
     let source = state.metadata.iter().find_map(|entry| match entry {
         MetadataEntry::Source(source) => Some(*source),
         _ => None,
     });
-    let lineage_id = lineage.map(|lineage| lineage.id).or_else(|| log?.lineage());
+    let lineage_id = lineage
+        .map(|lineage| lineage.id)
+        .or_else(|| term_history?.lineage());
     let origin = BackupOrigin {
-        terms: log
+        terms: term_history
             .and_then(log_terms)
             .and_then(|terms| terms.truncate_to(header.index)),
         ..backup_origin(lineage_id, Role::from_source(source, header.revision))
@@ -244,6 +248,7 @@ fn write_view(
 
 /// What a backup records about a cluster in this role.
 pub(crate) fn backup_origin(lineage_id: Option<u64>, role: Role) -> BackupOrigin {
+    // A seeding standby is still copying a full backup of its source.
     let incomplete = match role {
         Role::Seeding {
             backup_revision, ..
@@ -291,7 +296,8 @@ pub enum RestoreError {
 #[derive(Debug, Clone)]
 pub(crate) struct Backup {
     dir: PathBuf,
-    changes: Changes,
+    /// How the restored data is to differ from the backup.
+    changes: RestoreChanges,
     /// The result of [`Backup::check`], if the backup is an etcd database.
     scan: Option<DatabaseScan>,
 }
@@ -302,7 +308,7 @@ struct DatabaseScan {
     summary: Summary,
     /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left
     /// such keys behind, which it then keeps forever.
-    orphans: BTreeMap<Vec<u8>, Revision>,
+    keys_with_missing_lease: BTreeMap<Vec<u8>, Revision>,
 }
 
 impl DatabaseScan {
@@ -310,16 +316,19 @@ impl DatabaseScan {
     fn from_database(database: &Database<File>) -> Result<DatabaseScan, BackupError> {
         // If the leases are unreadable, the check below fails too, with a better error.
         let leases = database.lease_ids().unwrap_or_default();
-        let mut orphans = BTreeMap::new();
+        let mut keys_with_missing_lease = BTreeMap::new();
         let summary = database.check_each(|revision, record| match record {
             Record::Put(kv) if kv.lease != 0 && !leases.contains(&kv.lease) => {
-                orphans.insert(kv.key.to_vec(), revision);
+                keys_with_missing_lease.insert(kv.key.to_vec(), revision);
             }
             record => {
-                orphans.remove(&record.key()[..]);
+                keys_with_missing_lease.remove(&record.key()[..]);
             }
         })?;
-        Ok(DatabaseScan { summary, orphans })
+        Ok(DatabaseScan {
+            summary,
+            keys_with_missing_lease,
+        })
     }
 }
 
@@ -337,8 +346,8 @@ impl Backup {
             return Ok(None);
         }
 
-        let changes =
-            Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
+        let changes = RestoreChanges::load(dir)
+            .map_err(|error| RestoreError::File(RestoreChanges::file(dir), error))?;
         Ok(Some(Backup {
             dir: dir.to_owned(),
             changes,
@@ -355,14 +364,14 @@ impl Backup {
         let path = self.dir.join(RESTORE_FILE);
         tracing::info!(file = %path.display(), "checking the backup");
 
-        let unreadable = |error| RestoreError::Unreadable(path.clone(), error);
-        let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
+        let to_restore_error = |error| RestoreError::Unreadable(path.clone(), error);
+        let hash = match kv_backup::Backup::open(&path).map_err(to_restore_error)? {
             kv_backup::Backup::Etcd(database) => {
                 let scan = self
                     .scan
-                    .insert(DatabaseScan::from_database(&database).map_err(unreadable)?);
+                    .insert(DatabaseScan::from_database(&database).map_err(to_restore_error)?);
                 if let Some(warning) = BackupOrigin::from_database(&database)
-                    .map_err(unreadable)?
+                    .map_err(to_restore_error)?
                     .warning()
                 {
                     // `Plain` escapes control characters.
@@ -399,6 +408,8 @@ impl Backup {
         store: &Store,
         founders: BTreeMap<u64, Member>,
     ) -> Result<(), RestoreError> {
+        // The store starts as if it had applied the first log entry (term 0, index 0), which makes
+        // all founders voters.
         let first_log_id = LogId::new_term_index(0, 0);
         let membership = Membership::new(vec![founders.keys().copied().collect()], founders)?;
         let point = RaftPoint {
@@ -421,14 +432,18 @@ impl Backup {
         Ok(())
     }
 
-    /// Writes the contents of an etcd database into an `Install`, which the caller finishes.
+    /// Imports an etcd database. The returned `Install` holds the new state, which replaces the
+    /// store's contents once the caller finishes and installs it.
     fn import(
         &self,
         database: &Database<File>,
         store: &Store,
         point: AppliedPoint,
     ) -> Result<Install, RestoreError> {
-        let DatabaseScan { summary, orphans } = match self.scan.clone() {
+        let DatabaseScan {
+            summary,
+            keys_with_missing_lease,
+        } = match self.scan.clone() {
             Some(scan) => scan,
             None => DatabaseScan::from_database(database)?,
         };
@@ -444,18 +459,18 @@ impl Backup {
             install.import_metadata(&entry)?;
         }
 
-        if !orphans.is_empty() {
+        if !keys_with_missing_lease.is_empty() {
             tracing::warn!(
-                keys = orphans.len(),
+                keys = keys_with_missing_lease.len(),
                 "the backup contains keys whose lease is missing: keeping them without a lease"
             );
         }
 
-        let mut reported_at = Instant::now();
+        let mut progress_logged_at = Instant::now();
         for (record, imported_count) in database.records().zip(0_u64..) {
             let (record_revision, mut record) = record?;
-            if reported_at.elapsed() >= REPORT_INTERVAL {
-                reported_at = Instant::now();
+            if progress_logged_at.elapsed() >= PROGRESS_LOG_INTERVAL {
+                progress_logged_at = Instant::now();
                 tracing::info!(
                     percent = 100 * imported_count / summary.entries.max(1),
                     "restoring the backup"
@@ -464,7 +479,7 @@ impl Backup {
 
             // Detach a key from its missing lease. Only its last write is changed.
             if let Record::Put(kv) = &mut record
-                && orphans.get(&kv.key[..]) == Some(&record_revision)
+                && keys_with_missing_lease.get(&kv.key[..]) == Some(&record_revision)
             {
                 kv.lease = 0;
             }
@@ -491,7 +506,7 @@ impl Backup {
         let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
         removed.map_err(|error| RestoreError::File(backup, error))?;
 
-        for file in [Changes::file(&self.dir), Founder::file(&self.dir)] {
+        for file in [RestoreChanges::file(&self.dir), Founder::file(&self.dir)] {
             if let Err(error) = fs::remove_file(&file)
                 && error.kind() != io::ErrorKind::NotFound
             {

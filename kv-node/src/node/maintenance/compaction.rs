@@ -23,19 +23,19 @@ use crate::{
 };
 
 /// The file in the data directory with the recorded revisions.
-pub(crate) const FILE: &str = "revisions.json";
-/// Minimum time between writes to [`FILE`].
+pub(crate) const SAMPLES_FILE: &str = "revisions.json";
+/// Minimum time between writes to [`SAMPLES_FILE`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The revisions that were current at certain times, oldest first. The times are Unix time.
-type RecordedRevisions = VecDeque<(Duration, i64)>;
+type RevisionSamples = VecDeque<(Duration, i64)>;
 
 /// Decides when to compact to which revision.
 #[derive(Debug)]
 struct Compactor {
     retention: Retention,
     /// The recorded revisions, limited to what the retention period needs.
-    samples: RecordedRevisions,
+    samples: RevisionSamples,
     /// When a compaction was last due.
     last_due_at: Duration,
 }
@@ -45,7 +45,7 @@ impl Compactor {
     /// current ones.
     fn new(
         retention: Retention,
-        mut samples: RecordedRevisions,
+        mut samples: RevisionSamples,
         now: Duration,
         revision: i64,
     ) -> Compactor {
@@ -64,9 +64,9 @@ impl Compactor {
         }
     }
 
-    /// The recorded revisions by the wall clock. It differs from `now` if it was set, or if the
-    /// machine was suspended.
-    fn wall_clock_samples(&self, now: Duration, unix_time: Duration) -> RecordedRevisions {
+    /// The samples with their times converted to the wall clock, which now reads `unix_time`. That
+    /// differs from `now` if the clock was set, or if the machine was suspended.
+    fn wall_clock_samples(&self, now: Duration, unix_time: Duration) -> RevisionSamples {
         self.samples
             .iter()
             .map(|(sampled_at, revision)| {
@@ -78,10 +78,10 @@ impl Compactor {
 
     /// Records the current revision, and returns the revision to compact to if a compaction is due.
     /// `now` must not decrease between calls.
-    fn observe(&mut self, now: Duration, revision: i64) -> Option<i64> {
+    fn sample_and_pick_target(&mut self, now: Duration, revision: i64) -> Option<i64> {
         let is_due = now.saturating_sub(self.last_due_at) >= self.retention.interval();
-        let keep_from = match self.retention {
-            Retention::Revisions(kept) => Some(revision - kept),
+        let oldest_to_keep = match self.retention {
+            Retention::Revisions(count) => Some(revision - count),
             Retention::Period(period) => {
                 self.samples.push_back((now, revision));
                 let period_start = now.checked_sub(period)?;
@@ -100,7 +100,7 @@ impl Compactor {
             }
         };
 
-        let target = keep_from?;
+        let target = oldest_to_keep?;
         // The target is not positive while the store has no more revisions than it is to keep.
         if !is_due || target <= 0 {
             return None;
@@ -113,7 +113,7 @@ impl Compactor {
 /// Proposes compactions while this node leads. Every node records revisions, so that a new leader
 /// knows the earlier ones.
 pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_time: UnixClock) {
-    let file = dir.join(FILE);
+    let file = dir.join(SAMPLES_FILE);
     let start_unix_time = unix_time();
     let started_at = Instant::now();
     let samples = load_samples(&file).await;
@@ -126,7 +126,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
         tokio::time::sleep(retention.sample_interval()).await;
         // The wall clock may be set while the node runs, so time comes from the monotonic clock.
         let now = start_unix_time + started_at.elapsed();
-        let target = compactor.observe(now, node.store().revision());
+        let target = compactor.sample_and_pick_target(now, node.store().revision());
         if !compactor.samples.is_empty()
             && saved_at.is_none_or(|saved_at| now - saved_at >= SAVE_INTERVAL)
         {
@@ -135,7 +135,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
         }
 
         // A standby compacts when its source does, and the cluster that has taken over from a
-        // former primary may still need its history. `has_upstream` stands for `--standby-of`.
+        // former primary may still need its history.
         let must_keep_history =
             node.is_superseded() || (node.inner.has_upstream && node.is_standby());
         let Some(target) = target else {
@@ -163,14 +163,14 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
 }
 
 /// The recorded revisions; none if there is no file, or if it cannot be read.
-async fn load_samples(file: &Path) -> RecordedRevisions {
+async fn load_samples(file: &Path) -> RevisionSamples {
     let path = file.to_owned();
     // A read error is also recorded for the node's status.
     let read =
         spawn_blocking(
             move || match record_if_failed(&path, "read", std::fs::read(&path)) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    Ok(RecordedRevisions::new())
+                    Ok(RevisionSamples::new())
                 }
                 content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
             },
@@ -179,12 +179,12 @@ async fn load_samples(file: &Path) -> RecordedRevisions {
     read.await.map_err(Into::into).flatten().unwrap_or_else(|error| {
         let file = file.display();
         tracing::warn!(%error, %file, "cannot read the revision timestamps; auto-compaction starts from now");
-        RecordedRevisions::new()
+        RevisionSamples::new()
     })
 }
 
 /// Replaces the file atomically with one that only this user can access.
-async fn save_samples(file: &Path, samples: RecordedRevisions) {
+async fn save_samples(file: &Path, samples: RevisionSamples) {
     let path = file.to_owned();
     let saved =
         spawn_blocking(move || private::replace(&path, &serde_json::to_vec(&samples)?)).await;
@@ -201,15 +201,17 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn compactor(retention: Retention) -> Compactor {
-        Compactor::new(retention, RecordedRevisions::new(), Duration::ZERO, 0)
+        let (now, revision) = (Duration::ZERO, 0);
+        Compactor::new(retention, RevisionSamples::new(), now, revision)
     }
 
-    /// Revision n is written in minute n.
+    /// Writes revision n in minute n, and returns the minute and the target of each compaction.
     fn simulate_compactions(retention: Retention, minutes: u32) -> Vec<(u32, i64)> {
         let mut compactor = compactor(retention);
         (1..=minutes)
             .filter_map(|minute| {
-                let target = compactor.observe(MINUTE * minute, i64::from(minute))?;
+                let target =
+                    compactor.sample_and_pick_target(MINUTE * minute, i64::from(minute))?;
                 Some((minute, target))
             })
             .collect()
@@ -237,7 +239,7 @@ mod tests {
     fn samples_are_limited_to_the_retention_period() {
         let mut compactor = compactor(Retention::Period(30 * MINUTE));
         for minute in 1..10_000 {
-            compactor.observe(MINUTE * minute, i64::from(minute));
+            compactor.sample_and_pick_target(MINUTE * minute, i64::from(minute));
             // About one sample for each minute of the period.
             assert!(compactor.samples.len() <= 32);
         }
@@ -246,7 +248,7 @@ mod tests {
     #[test]
     fn restarts_do_not_prevent_compactions() {
         let retention = Retention::Period(180 * MINUTE);
-        let mut samples = RecordedRevisions::new();
+        let mut samples = RevisionSamples::new();
         let mut compacted = Vec::new();
 
         for minute in 1..400_u32 {
@@ -254,10 +256,11 @@ mod tests {
             let now = MINUTE * minute;
             let revision = i64::from(minute);
             let mut compactor = Compactor::new(retention, samples.clone(), now, revision);
-            compacted.extend(compactor.observe(now, revision));
+            compacted.extend(compactor.sample_and_pick_target(now, revision));
             samples = compactor.samples;
         }
 
+        // The last compaction, in minute 399, keeps 180 minutes: 399 - 180 = 219.
         assert_eq!(
             (compacted.first(), compacted.last()),
             (Some(&1), Some(&219))
@@ -266,10 +269,12 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_back_compacts_nothing_early() {
-        let samples = RecordedRevisions::from([(MINUTE * 900, 1), (MINUTE * 1000, 2)]);
-        let mut compactor = Compactor::new(Retention::Period(30 * MINUTE), samples, MINUTE * 10, 5);
-        assert_eq!(compactor.observe(MINUTE * 39, 6), None);
-        assert_eq!(compactor.observe(MINUTE * 41, 7), Some(2));
+        let samples = RevisionSamples::from([(MINUTE * 900, 1), (MINUTE * 1000, 2)]);
+        // The samples lie in the future, so they count as taken now, and expire in minute 40.
+        let (now, revision) = (MINUTE * 10, 5);
+        let mut compactor = Compactor::new(Retention::Period(30 * MINUTE), samples, now, revision);
+        assert_eq!(compactor.sample_and_pick_target(MINUTE * 39, 6), None);
+        assert_eq!(compactor.sample_and_pick_target(MINUTE * 41, 7), Some(2));
     }
 
     /// The monotonic clock stops while a machine is suspended.
@@ -277,24 +282,24 @@ mod tests {
     fn a_suspended_machine_compacts_nothing_early() {
         let retention = Retention::Period(60 * MINUTE);
         let mut compactor = compactor(retention);
-        compactor.observe(MINUTE * 5, 1);
+        compactor.sample_and_pick_target(MINUTE * 5, 1);
 
         // Suspended for ten hours, then restarted seven minutes after revision 2.
-        compactor.observe(MINUTE * 6, 2);
+        compactor.sample_and_pick_target(MINUTE * 6, 2);
         let samples = compactor.wall_clock_samples(MINUTE * 6, MINUTE * 606);
         let mut compactor = Compactor::new(retention, samples, MINUTE * 613, 3);
 
-        assert_eq!(compactor.observe(MINUTE * 613, 3), None);
-        assert_eq!(compactor.observe(MINUTE * 666, 4), Some(2));
+        assert_eq!(compactor.sample_and_pick_target(MINUTE * 613, 3), None);
+        assert_eq!(compactor.sample_and_pick_target(MINUTE * 666, 4), Some(2));
     }
 
     #[tokio::test]
     async fn samples_round_trip_and_a_corrupt_file_loads_as_empty() {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join(FILE);
+        let file = dir.path().join(SAMPLES_FILE);
         assert!(load_samples(&file).await.is_empty());
 
-        let samples = RecordedRevisions::from([(MINUTE, 1), (Duration::from_millis(61_500), 2)]);
+        let samples = RevisionSamples::from([(MINUTE, 1), (Duration::from_millis(61_500), 2)]);
         save_samples(&file, samples.clone()).await;
         assert_eq!(load_samples(&file).await, samples);
 

@@ -35,9 +35,10 @@ const HASH_RPC: &str = "hash";
 const HASH_SLICE_RPC: &str = "hash-slice";
 /// Bytes of records in a slice.
 const SLICE_BYTES: u64 = 16 << 20;
+const UNLIMITED_BYTES: u64 = u64::MAX;
 /// The pause after a slice is this many times as long as hashing it took, so a node reads for a
 /// twentieth of the time.
-const PAUSE_FACTOR: u32 = 19;
+const PAUSE_TO_WORK_RATIO: u32 = 19;
 /// Timeout for a hash request. Hashing a whole store can take long.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts at one comparison. An attempt fails if a compaction interferes or other members are
@@ -103,8 +104,8 @@ struct HashService {
     semaphore: Semaphore,
 }
 
-/// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would
-/// stop the majority.
+/// Lets peers ask for hashes. A caller whose log conflicts with `history` is refused: it would find
+/// a mismatch and raise the alarm, which would stop the writes of the healthy majority.
 pub(crate) fn register_rpcs(
     calls: CallRegistry,
     cluster_id: u64,
@@ -141,7 +142,7 @@ async fn hash_for_peer(
     };
 
     let hashed = compute_hash(&service.store, move |store| match from {
-        Some(from) => store.hash_slice(from..=revision, u64::MAX),
+        Some(from) => store.hash_slice(from..=revision, UNLIMITED_BYTES),
         None => store.hash_kv(revision),
     });
     Ok(hashed.await.map(StoreHash::from))
@@ -156,6 +157,7 @@ async fn compute_hash(
     let store = store.clone();
     match spawn_blocking(move || work(&store)).await {
         Ok(Ok(hashed)) => Some(hashed),
+        // `Overtaken` means that compactions have interrupted the read.
         Ok(Err(ReadError::Refused(_) | ReadError::Overtaken { .. })) | Err(_) => None,
         Ok(Err(error)) => {
             tracing::error!(%error, "cannot read the whole store");
@@ -164,7 +166,7 @@ async fn compute_hash(
     }
 }
 
-/// Makes the configured comparisons until it is dropped.
+/// Runs the comparisons that `checks` enables.
 pub(crate) async fn run(node: Node, client: ControlClient, checks: CorruptionChecks) {
     if checks.at_start {
         wait_until_caught_up(&node).await;
@@ -211,8 +213,9 @@ async fn compare_members(node: &Node, client: &ControlClient) {
             revision, hashes, ..
         } = &slice;
         assert!(hashes.len() > 1, "a comparison includes another member");
+        let (first_member_id, _) = hashes[0];
         assert_eq!(
-            hashes[0].0,
+            first_member_id,
             node.identity().member_id,
             "this node's hash comes first"
         );
@@ -235,7 +238,7 @@ async fn compare_members(node: &Node, client: &ControlClient) {
 
         comparison.next_revision = revision + 1;
         comparison.unresponsive.extend(slice.unresponsive);
-        tokio::time::sleep(slice.hash_duration * PAUSE_FACTOR).await;
+        tokio::time::sleep(slice.hash_duration * PAUSE_TO_WORK_RATIO).await;
     }
 }
 
@@ -247,7 +250,8 @@ struct Comparison<'a> {
     /// The revisions that remain to be compared are `next_revision..=last_revision`.
     next_revision: i64,
     last_revision: i64,
-    /// Members that have not responded. Each further slice would wait for them again.
+    /// Members that have not responded. They are skipped, so that later slices do not wait for
+    /// them.
     unresponsive: BTreeSet<u64>,
 }
 
@@ -285,13 +289,14 @@ impl Comparison<'_> {
         for attempt in 1..=COMPARISON_ATTEMPTS {
             if let Some(slice) = self.try_hash_slice().await {
                 let hashes = &slice.hashes;
-                // Without a majority, retry: a member that did not answer may break the tie.
-                // Members compute one hash at a time, and after a power failure all of them start a
-                // comparison at once.
-                // `hashes` includes this node, so it outnumbers the peers once all have answered.
-                let is_decided =
-                    majority_hash(hashes).is_some() || hashes.len() > self.responsive_peers().len();
-                if hashes.len() > 1 && (is_decided || attempt == COMPARISON_ATTEMPTS) {
+                // `hashes` includes this node.
+                let peer_hash_count = hashes.len() - 1;
+                let have_all_answered = peer_hash_count >= self.responsive_peers().len();
+                // Without a majority, retry, because a member that had no hash may break the tie.
+                // It may only have been busy: members compute one hash at a time, and after a power
+                // failure all of them start a comparison at once.
+                let is_decided = majority_hash(hashes).is_some() || have_all_answered;
+                if peer_hash_count > 0 && (is_decided || attempt == COMPARISON_ATTEMPTS) {
                     return Some(slice);
                 }
             }
@@ -305,8 +310,10 @@ impl Comparison<'_> {
     async fn try_hash_slice(&mut self) -> Option<SliceHashes> {
         let ids = self.node.identity();
         let store = self.node.store();
-        if self.next_revision == 0 {
-            // The hash of a whole store is refused once its revision is compacted.
+        let is_first_slice = self.next_revision == 0;
+        if is_first_slice {
+            // Use the current revision, because a hash of the whole store is refused at a compacted
+            // one.
             self.last_revision = store.revision();
         }
 
@@ -321,7 +328,7 @@ impl Comparison<'_> {
             hash_duration: started_at.elapsed(),
         };
 
-        let is_whole_store = self.next_revision == 0 && local.revision == self.last_revision;
+        let is_whole_store = is_first_slice && local.revision == self.last_revision;
         let request = HashRequest {
             cluster_id: ids.cluster_id,
             revision: local.revision,
@@ -341,7 +348,7 @@ impl Comparison<'_> {
                 HashOutcome::SlicesUnsupported => {
                     // Start over, with the whole store as one slice.
                     self.next_revision = 0;
-                    self.slice_bytes = u64::MAX;
+                    self.slice_bytes = UNLIMITED_BYTES;
                     return None;
                 }
                 HashOutcome::NoResponse => slice.unresponsive.push(id),
@@ -401,7 +408,7 @@ async fn request_hash(
     (member.id, HashOutcome::NoResponse)
 }
 
-/// The hash of most of the members compared.
+/// The hash that more than half of the members have. `hashes` are pairs of member ID and hash.
 fn majority_hash(hashes: &[(u64, u32)]) -> Option<u32> {
     hashes.iter().map(|(_, hash)| *hash).find(|hash| {
         let count = hashes.iter().filter(|(_, other)| other == hash).count();
@@ -449,7 +456,7 @@ async fn raise_corrupt_alarm(node: &Node, member_id: u64, revision: i64, hashes:
     let alarm = Alarm {
         member_id,
         kind,
-        // Only an administrator can disarm this alarm.
+        // Not marked as automatic, so that only an administrator can disarm it.
         by_itself: false,
     };
     let change = Command::Alarm(AlarmChange { alarm, raise: true });
@@ -465,6 +472,7 @@ mod tests {
 
     #[test]
     fn members_that_differ_from_the_majority_are_reported() {
+        // Pairs of member ID and hash, and the IDs that must be reported.
         for (hashes, expected) in [
             (&[(1, 7)][..], &[][..]),
             (&[(1, 7), (2, 7)], &[]),

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use super::sweep::pause_after_slice;
 use crate::runtime::{blocking::spawn_blocking, wall_clock::UnixClock};
 
-/// Time from a compaction until erasing begins. It can rewrite the whole store, and Kubernetes
-/// compacts every five minutes.
+/// Time from a compaction until erasing begins. Erasing can rewrite the whole store, so it must not
+/// follow every compaction: Kubernetes compacts every five minutes.
 const ERASE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Poll interval while waiting for a compaction.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Poll interval while waiting for a snapshot to end, or for the engine to finish its part of the
-/// work.
+/// Poll interval while waiting for the archive, for a snapshot to end, or for another thread of the
+/// store.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
@@ -34,6 +34,7 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
         let started_at = Instant::now();
         // Each step does a short slice of the work, so that clients are not held up.
         let pause = match spawn_blocking(move || erase_step(&store, now, ERASE_DELAY)).await {
+            // There may be more to erase. The pause is proportional to the duration of the step.
             Ok(Ok(EraseStep::Worked)) => pause_after_slice(started_at.elapsed()),
             Ok(Ok(EraseStep::Waiting)) => BLOCKED_POLL_INTERVAL,
             Ok(Ok(EraseStep::Idle)) => IDLE_POLL_INTERVAL,

@@ -1,9 +1,10 @@
-//! Compares this node's log with those of the others while it starts, and whenever a call has shown
-//! a fork. A node that is outvoted stops serving.
+//! Compares this node's log with those of the others while it starts, and whenever a peer call
+//! reveals a fork. A node that is outvoted stops serving.
 //!
 //! A *fork* means that members have committed different histories, for example after disks were
-//! restored. A node is *outvoted* if the cluster has continued with the other one. Its directory
-//! may then be the *last copy* of some writes. The `Identity` is the node's persistent metadata.
+//! restored. A node is *outvoted* if the cluster has continued with a history other than its own.
+//! Its directory may then be the last copy of some writes. The `Identity` is the node's persistent
+//! metadata.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,28 +21,29 @@ use crate::{
     runtime::blocking::{block_in_place, spawn_blocking},
 };
 
-/// Returns when the node has to restart.
+/// Uses `survey` to ask the other members about their logs. Returns when the node has to restart.
 pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Duration) {
-    let peers = &survey.peers;
-    let history = peers.history();
+    let peer_logs = &survey.peers;
+    let history = peer_logs.history();
     let election_timeout = node.inner.leadership.election_timeout();
     let mut surveyed_at = Instant::now();
-    let mut stored = block_in_place(|| ForkState::from_identity(survey.local.lock().identity()));
+    let mut persisted = block_in_place(|| ForkState::from_identity(survey.local.lock().identity()));
+    // A node counts as starting until it has caught up with a leader.
+    let needs_periodic_survey =
+        || peer_logs.is_starting() || !peer_logs.conflicting_reports().is_empty();
 
     loop {
-        persist_fork_state(&survey, &mut stored);
-        // A node counts as starting until it has caught up with a leader. After that, it compares
-        // logs only while a conflict is known, or once a call has shown one.
-        if !peers.is_starting() && peers.conflicting_reports().is_empty() {
+        persist_fork_state(&survey, &mut persisted);
+        if !needs_periodic_survey() {
             history.wait_for_conflict().await;
         }
         sleep(heartbeat_interval).await;
 
-        // While the node is starting or knows of a conflict, it repeats the survey once per
-        // election timeout. Only an imminent election needs reports sooner: in the grace period
-        // after its start, a node waits for members that may be ahead of a candidate.
-        let is_urgent = peers.is_in_grace_period() && !has_live_leader(&node);
-        if peers.is_starting() || !peers.conflicting_reports().is_empty() {
+        // A periodic survey runs once per election timeout. It runs on every heartbeat while an
+        // election may depend on it: in the grace period after its start, a node waits for the
+        // reports of members that may be ahead of a candidate.
+        let is_urgent = peer_logs.is_in_grace_period() && !has_live_leader(&node);
+        if needs_periodic_survey() {
             let is_due = surveyed_at.elapsed() >= election_timeout;
             if !is_urgent && !is_due {
                 continue;
@@ -50,11 +52,11 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
 
         surveyed_at = Instant::now();
         survey.query_all().await;
-        peers.update_outvoted(&node.log_report().voters, has_live_leader(&node));
-        persist_fork_state(&survey, &mut stored);
+        peer_logs.update_outvoted(&node.log_report().voters, has_live_leader(&node));
+        persist_fork_state(&survey, &mut persisted);
 
         // A node that is starting admits no clients yet, so it needs no restart.
-        if history.is_outvoted() && !peers.is_starting() {
+        if history.is_outvoted() && !peer_logs.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it
             // has caught up with a leader.
             let reason = "the history of this member has forked from that of the cluster";
@@ -68,6 +70,7 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
 #[derive(PartialEq)]
 struct ForkState {
     may_be_last_copy: bool,
+    /// The voters that continue with the other history.
     outvoted_by: BTreeSet<u64>,
 }
 
@@ -81,16 +84,17 @@ impl ForkState {
 }
 
 /// Stores which voters have outvoted this node, and marks the directory of an outvoted node as a
-/// possible last copy until the node has caught up with a leader again. The other side may be
-/// unreachable at the next start, or when the directory is about to be discarded.
-fn persist_fork_state(survey: &LogSurvey, stored: &mut ForkState) {
-    let peers = &survey.peers;
+/// possible last copy until the node has caught up with a leader again. This must be on disk,
+/// because those voters may be unreachable at the next start, or when the directory is about to be
+/// discarded.
+fn persist_fork_state(survey: &LogSurvey, persisted: &mut ForkState) {
+    let peer_logs = &survey.peers;
     let current = ForkState {
-        may_be_last_copy: peers.history().is_outvoted()
-            || (stored.may_be_last_copy && peers.is_starting()),
-        outvoted_by: peers.outvoted_by(),
+        may_be_last_copy: peer_logs.history().is_outvoted()
+            || (persisted.may_be_last_copy && peer_logs.is_starting()),
+        outvoted_by: peer_logs.outvoted_by(),
     };
-    if current == *stored {
+    if current == *persisted {
         return;
     }
 
@@ -101,7 +105,7 @@ fn persist_fork_state(survey: &LogSurvey, stored: &mut ForkState) {
         })
     });
     match result {
-        Ok(()) => *stored = current,
+        Ok(()) => *persisted = current,
         Err(error) => tracing::warn!(%error, "cannot record whether the history has forked"),
     }
 }
@@ -142,7 +146,7 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>
 
 impl Node {
     /// The ID of the cluster's history, which its archive and its backups carry as well. The first
-    /// leader draws it, so it is `None` only until this node has had a leader that runs release
+    /// leader picks it, so it is `None` only until this node has had a leader that runs release
     /// 0.1.4 or later.
     pub(crate) fn lineage_id(&self) -> Option<u64> {
         self.inner.peer_logs.history().lineage()
@@ -150,10 +154,10 @@ impl Node {
 
     /// What this node tells others about its log.
     pub(crate) fn log_report(&self) -> LogReport {
-        let peers = &self.inner.peer_logs;
-        let history = peers.history();
-        // The status needs the earlier terms only to locate a fork.
-        let log = if peers.conflicting_reports().is_empty() {
+        let peer_logs = &self.inner.peer_logs;
+        let history = peer_logs.history();
+        // `full_summary` also lists older terms, which are needed only to locate a fork.
+        let log = if peer_logs.conflicting_reports().is_empty() {
             history.summary()
         } else {
             history.full_summary()
@@ -167,7 +171,7 @@ impl Node {
             has_quorum: self.inner.leadership.has_quorum(),
             is_outvoted: history.is_outvoted(),
             // Whether this node stays outvoted even if the members with the winning history stop.
-            has_yielded: !peers.outvoted_by().is_empty(),
+            has_yielded: !peer_logs.outvoted_by().is_empty(),
         }
     }
 }

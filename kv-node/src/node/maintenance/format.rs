@@ -1,5 +1,5 @@
-//! Changes the store to format 4 once all members can open it, and `--compatible-with` holds none
-//! of them back. Until then, every member can go back to release 0.1.1.
+//! Upgrades the store to format 4 once all members support it, and none is limited to an older
+//! release by `--compatible-with`. Until then, every member can be downgraded to release 0.1.1.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) async fn upgrade(node: Node) {
 async fn are_all_members_upgraded(node: &Node) -> bool {
     let deadline = Instant::now() + node.limits().request_timeout;
     let is_format_supported = || node.may_use(Feature::StoreFormat4);
-    // A node that is behind may not know all members, so check again once its member list is
-    // up to date.
+    // A node that is behind may not know all members, so check again after `members_barrier` has
+    // brought its member list up to date.
     is_format_supported() && node.members_barrier(deadline).await.is_ok() && is_format_supported()
 }

@@ -1,8 +1,8 @@
 //! Limits the size of the log on disk.
 //!
 //! Entries that the store contains are kept only to spare a follower a snapshot. The larger the
-//! store, the more a snapshot costs, and the more entries are worth their space and the time to
-//! read them at a start.
+//! store, the more a snapshot costs, and the more entries are worth keeping, despite their disk
+//! space and the time to read them at startup.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,12 +24,12 @@ const SNAPSHOT_WAIT: Duration = Duration::from_millis(100);
 /// The log retains 1/N of the store's size on disk, or of the space available to the log if that is
 /// less.
 const STORE_SIZE_DIVISOR: u64 = 4;
-/// What the log keeps even if the store is small, so that a follower that was briefly away needs no
-/// snapshot.
+/// Bytes that the log keeps even if the store is small, so that a follower that was briefly down
+/// needs no snapshot.
 const LOG_KEPT_BYTES_MIN: u64 = 32 << 20;
-/// The log is purged when it has grown by this much, or by about a sixteenth of what it keeps if
-/// that is less.
-const PURGE_STEP_BYTES: u64 = 4 << 20;
+/// The log is purged each time it has grown by one step, which is about 1/N of the bytes it keeps.
+const PURGE_STEP_DIVISOR: u64 = 16;
+const PURGE_STEP_BYTES_MAX: u64 = 4 << 20;
 /// A follower counts as catching up for this long after it last confirmed an entry.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,9 +37,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// a little at a time, so that the segments can be recycled.
 ///
 /// openraft only purges entries that a snapshot contains and that are not being sent to a follower.
-/// It builds no new snapshot while one is being transferred. If the disk is nearly full, `network`
-/// no longer delays that, and stops sending the purged entries: a follower that is slower than the
-/// clients would otherwise need them forever.
+/// No new snapshot is built while one is being transferred. If the disk is nearly full, `network`
+/// is told to allow a new snapshot anyway, and to stop sending the entries that are to be purged.
+/// Otherwise a follower that is slower than the clients would block the purge forever.
 pub(crate) async fn limit_log_size(
     raft: Raft,
     wal: Wal,
@@ -63,21 +63,22 @@ pub(crate) async fn limit_log_size(
             space.log_capacity_bytes()
         };
         let kept_bytes = bytes_to_keep(store_bytes, available_bytes, bytes_max);
-        let Some(mut purge_index) = purge_boundary.last_purgeable_index(&wal, kept_bytes) else {
+        let Some(mut purge_up_to) = purge_boundary.last_purgeable_index(&wal, kept_bytes) else {
             continue;
         };
 
-        let purged = wal.purged().map(|purged| purged.index);
+        let purged_index = wal.purged().map(|position| position.index);
         // Keep the entries that a follower is still catching up with, unless space is short.
-        if !is_disk_low && let Some(slowest) = followers.slowest_match_index(purged, Instant::now())
+        if !is_disk_low
+            && let Some(slowest) = followers.slowest_match_index(purged_index, Instant::now())
         {
-            purge_index = purge_index.min(slowest);
+            purge_up_to = purge_up_to.min(slowest);
         }
-        if Some(purge_index) <= purged {
+        if Some(purge_up_to) <= purged_index {
             continue;
         }
 
-        if snapshot_index(&raft) < Some(purge_index) {
+        if snapshot_index(&raft) < Some(purge_up_to) {
             if raft.trigger().snapshot().await.is_err() {
                 return;
             }
@@ -87,20 +88,20 @@ pub(crate) async fn limit_log_size(
             continue;
         };
 
-        let purge_index = purge_index.min(snapshot);
-        if raft.trigger().purge_log(purge_index).await.is_err() {
+        let purge_up_to = purge_up_to.min(snapshot);
+        if raft.trigger().purge_log(purge_up_to).await.is_err() {
             return;
         }
         if is_disk_low {
             network
                 .log_extent()
-                .send_modify(|extent| extent.forced_purge_index = purge_index);
+                .send_modify(|extent| extent.forced_purge_index = purge_up_to);
         }
     }
 }
 
-/// How many bytes of entries are kept. Half of `bytes_max` is left for headers, and for what
-/// arrives until a purge.
+/// How many bytes of entries are kept. Half of `bytes_max` is reserved for record headers, and for
+/// entries that arrive before the next purge.
 fn bytes_to_keep(store_bytes: u64, available_bytes: u64, bytes_max: u64) -> u64 {
     (store_bytes.min(available_bytes) / STORE_SIZE_DIVISOR)
         .max(LOG_KEPT_BYTES_MIN)
@@ -127,9 +128,16 @@ fn match_indexes(raft: &Raft) -> Vec<(u64, u64)> {
 /// entries, so it is recomputed only when a size has changed by a step.
 #[derive(Default)]
 struct PurgeBoundary {
-    /// The bytes written to the log and those to keep, in steps, when `index` was found.
-    cache_key: Option<(u64, u64)>,
-    index: Option<u64>,
+    /// The sizes at the time when `last_purgeable_index` was computed.
+    cache_key: Option<SizesInSteps>,
+    last_purgeable_index: Option<u64>,
+}
+
+/// The bytes written to the log and the bytes to keep, each divided by the purge step.
+#[derive(PartialEq, Eq)]
+struct SizesInSteps {
+    written: u64,
+    to_keep: u64,
 }
 
 impl PurgeBoundary {
@@ -137,42 +145,57 @@ impl PurgeBoundary {
     fn last_purgeable_index(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
         // A power of two, so that small changes of `kept_bytes` rarely change the step, and with it
         // the cache key.
-        let step = (kept_bytes / 16)
-            .clamp(1, PURGE_STEP_BYTES)
+        let step = (kept_bytes / PURGE_STEP_DIVISOR)
+            .clamp(1, PURGE_STEP_BYTES_MAX)
             .next_power_of_two();
-        let cache_key = Some((wal.stats().written_bytes / step, kept_bytes / step));
+        let cache_key = Some(SizesInSteps {
+            written: wal.stats().written_bytes / step,
+            to_keep: kept_bytes / step,
+        });
         if self.cache_key != cache_key {
             self.cache_key = cache_key;
-            self.index = wal.last_before(kept_bytes);
+            self.last_purgeable_index = wal.last_before(kept_bytes);
         }
-        self.index
+        self.last_purgeable_index
     }
 }
 
 /// Each follower's match index, and when it last changed. A follower that has spent minutes
 /// receiving a snapshot needs all later entries, even at moments when none are being sent to it.
 #[derive(Default)]
-struct FollowerProgress(BTreeMap<u64, (u64, Instant)>);
+struct FollowerProgress {
+    by_member: BTreeMap<u64, MatchIndex>,
+}
+
+#[derive(Clone, Copy)]
+struct MatchIndex {
+    index: u64,
+    changed_at: Instant,
+}
 
 impl FollowerProgress {
-    fn update(&mut self, matched: Vec<(u64, u64)>, now: Instant) {
-        let previous = std::mem::take(&mut self.0);
-        for (member, index) in matched {
-            let unchanged = previous
-                .get(&member)
-                .filter(|(previous_index, _)| *previous_index == index);
-            self.0
-                .insert(member, unchanged.copied().unwrap_or((index, now)));
+    /// `match_indexes` are pairs of member ID and index. Members that are not in it are forgotten.
+    fn update(&mut self, match_indexes: Vec<(u64, u64)>, now: Instant) {
+        let previous = std::mem::take(&mut self.by_member);
+        for (member, index) in match_indexes {
+            let changed_at = match previous.get(&member) {
+                Some(old) if old.index == index => old.changed_at,
+                _ => now,
+            };
+            self.by_member
+                .insert(member, MatchIndex { index, changed_at });
         }
     }
 
-    /// The last entry of the slowest follower that is catching up from a log that is purged up to
-    /// `purged`. Followers behind that index need a snapshot anyway, and do not count.
-    fn slowest_match_index(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
-        let followers = self.0.values();
-        let catching_up = followers
-            .filter(|(index, since)| Some(*index) >= purged && now < *since + CATCH_UP_TIMEOUT);
-        catching_up.map(|(index, _)| *index).min()
+    /// The match index of the slowest follower that is catching up from the log. Followers behind
+    /// `purged_index` need a snapshot anyway, and do not count.
+    fn slowest_match_index(&self, purged_index: Option<u64>, now: Instant) -> Option<u64> {
+        self.by_member
+            .values()
+            .filter(|follower| Some(follower.index) >= purged_index)
+            .filter(|follower| now < follower.changed_at + CATCH_UP_TIMEOUT)
+            .map(|follower| follower.index)
+            .min()
     }
 }
 
@@ -182,6 +205,7 @@ mod tests {
 
     #[test]
     fn kept_bytes_grow_with_the_store_within_bounds() {
+        let (available_bytes, bytes_max) = (u64::MAX, 2 << 30);
         for (store_mib, kept_mib) in [
             (0, 32),
             (100, 32),
@@ -190,14 +214,22 @@ mod tests {
             (30_000, 1024),
         ] {
             assert_eq!(
-                bytes_to_keep(store_mib << 20, u64::MAX, 2 << 30),
+                bytes_to_keep(store_mib << 20, available_bytes, bytes_max),
                 kept_mib << 20
             );
         }
 
-        assert_eq!(bytes_to_keep(0, 0, 8 << 20), 4 << 20, "the ceiling wins");
+        // Half of `bytes_max` is less than `LOG_KEPT_BYTES_MIN`.
+        let (store_bytes, available_bytes, bytes_max) = (0, 0, 8 << 20);
         assert_eq!(
-            bytes_to_keep(8 << 30, 1 << 30, 2 << 30),
+            bytes_to_keep(store_bytes, available_bytes, bytes_max),
+            4 << 20,
+            "the ceiling wins"
+        );
+
+        let (store_bytes, available_bytes, bytes_max) = (8 << 30, 1 << 30, 2 << 30);
+        assert_eq!(
+            bytes_to_keep(store_bytes, available_bytes, bytes_max),
             256 << 20,
             "a small disk"
         );
@@ -207,6 +239,8 @@ mod tests {
     fn only_a_follower_catching_up_from_the_log_delays_purging() {
         let mut followers = FollowerProgress::default();
         let start = Instant::now();
+        // Member 1 has confirmed index 900, and member 2 index 100. Member 2 counts only while the
+        // log is not purged beyond its index.
         followers.update(vec![(1, 900), (2, 100)], start);
         assert_eq!(followers.slowest_match_index(Some(100), start), Some(100));
         assert_eq!(
@@ -215,6 +249,7 @@ mod tests {
             "2 needs a snapshot"
         );
 
+        // A follower that makes no progress stops counting, until it confirms another entry.
         let later = start + CATCH_UP_TIMEOUT;
         followers.update(vec![(1, 950), (2, 100)], later);
         assert_eq!(

@@ -58,9 +58,9 @@ pub(crate) enum RecoveryAction {
 }
 
 impl RecoveryAction {
-    /// `has_donor` means that another member may be able to send a snapshot.
-    pub(crate) fn choose(has_whole_log: bool, has_donor: bool) -> RecoveryAction {
-        match (has_whole_log, has_donor) {
+    /// A snapshot source is another member that may be able to send a snapshot.
+    pub(crate) fn choose(has_whole_log: bool, has_snapshot_source: bool) -> RecoveryAction {
+        match (has_whole_log, has_snapshot_source) {
             (true, _) => RecoveryAction::ReplayLog,
             (false, true) => RecoveryAction::InstallSnapshot,
             (false, false) => RecoveryAction::KeepStore,
@@ -80,14 +80,15 @@ pub(crate) struct RepairRound {
 
 impl RepairRound {
     pub(crate) async fn run(store: &Store, peers: &RepairPeers) -> Result<RepairRound, StoreFault> {
-        let applied = store.applied().map_or(0, |point| point.index);
+        let applied_index = store.applied().map_or(0, |point| point.index);
         let mut round = RepairRound::default();
-        let mut next = Some(Revision::default());
+        let mut next_batch_start = Some(Revision::default());
 
-        while let Some(from) = next {
-            let mut copies = RepairRecords::default();
+        while let Some(from) = next_batch_start {
+            let mut fetched_records = RepairRecords::default();
             let mut donors = Vec::new();
-            let mut progress = round.repair_batch(store, from, &copies).await?;
+            // The first attempt has no records, and finds out which ones are missing.
+            let mut progress = round.repair_batch(store, from, &fetched_records).await?;
 
             // An offer says whether a peer can supply records or a snapshot.
             let mut offers = peers.request_offers();
@@ -97,12 +98,17 @@ impl RepairRound {
                 let with_values = true;
                 if offer.has_records()
                     && peers
-                        .fetch(&member, &progress.missing_spans, with_values, &mut copies)
+                        .fetch(
+                            &member,
+                            &progress.missing_spans,
+                            with_values,
+                            &mut fetched_records,
+                        )
                         .await
                 {
-                    progress = round.repair_batch(store, from, &copies).await?;
+                    progress = round.repair_batch(store, from, &fetched_records).await?;
                 }
-                if offer.has_snapshot(applied) {
+                if offer.has_snapshot(applied_index) {
                     donors.push((id, member));
                 }
             }
@@ -112,7 +118,7 @@ impl RepairRound {
                 round.missing_keys = progress.missing_keys;
                 round.donors = donors;
             }
-            next = progress.resume_from;
+            next_batch_start = progress.resume_from;
         }
 
         if round.repaired_pieces > 0 {
@@ -124,15 +130,19 @@ impl RepairRound {
         Ok(round)
     }
 
-    /// Repairs a limited number of blocks, starting at revision `from`, as far as `copies` allows.
+    /// Repairs a limited number of blocks, starting at revision `from`, as far as `fetched_records`
+    /// allows.
     async fn repair_batch(
         &mut self,
         store: &Store,
         from: Revision,
-        copies: &RepairRecords,
+        fetched_records: &RepairRecords,
     ) -> Result<RepairProgress, StoreFault> {
-        let copies = copies.clone();
-        let progress = run_blocking(store, move |store| repair::step(store, from, &copies)).await?;
+        let fetched_records = fetched_records.clone();
+        let progress = run_blocking(store, move |store| {
+            repair::step(store, from, &fetched_records)
+        })
+        .await?;
         self.repaired_pieces += progress.repaired_count;
         metrics::record_repaired_pieces(progress.repaired_count);
         Ok(progress)
@@ -152,7 +162,7 @@ async fn run_blocking<T: Send + 'static>(
 #[derive(PartialEq, Eq)]
 enum RepairOutcome {
     Repaired,
-    MustReplace,
+    MustReplaceStore,
 }
 
 /// The background task that repairs the store.
@@ -189,7 +199,7 @@ impl Repairer {
 
             if repair::damaged_piece_count(store) > 0
                 && let Some(reason) = store.damage()
-                && self.repair(&reason).await == RepairOutcome::MustReplace
+                && self.repair(&reason).await == RepairOutcome::MustReplaceStore
             {
                 // Makes the next start verify the whole store.
                 block_in_place(|| store.distrust());
@@ -233,7 +243,7 @@ impl Repairer {
                 if RecoveryAction::choose(is_log_complete, !round.donors.is_empty())
                     != RecoveryAction::KeepStore
                 {
-                    return RepairOutcome::MustReplace;
+                    return RepairOutcome::MustReplaceStore;
                 }
             }
 
@@ -283,6 +293,7 @@ impl Repairer {
 }
 
 async fn search_for_damage(store: &Store) -> Result<(), StoreFault> {
+    // A `Scrub` holds the position of the scan.
     let mut next = Some(Scrub::default());
     while let Some(mut scrub) = next {
         let started_at = Instant::now();
@@ -302,7 +313,8 @@ impl Node {
     /// voters, the check is skipped unless damage is known, to save time.
     pub(crate) fn reject_if_value_damaged(&self, command: &Command) -> Result<(), StoreFault> {
         let store = self.store();
-        if self.voters() > 1 && repair::damaged_piece_count(store) == 0 {
+        let voter_count = self.voters();
+        if voter_count > 1 && repair::damaged_piece_count(store) == 0 {
             return Ok(());
         }
 

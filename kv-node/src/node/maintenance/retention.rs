@@ -27,9 +27,9 @@ pub enum RetentionError {
 }
 
 /// How often to compact in the mode `revision`, as in etcd.
-const REVISIONS_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const REVISION_MODE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// With long periods, compactions still happen this often, as in etcd.
-const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
+const PERIODIC_MODE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How often the revision is sampled per interval. More samples make the retention more exact.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
@@ -56,8 +56,8 @@ impl Retention {
     /// Time between two compactions.
     pub(super) fn interval(self) -> Duration {
         match self {
-            Retention::Period(period) => period.min(PERIOD_INTERVAL_MAX),
-            Retention::Revisions(_) => REVISIONS_INTERVAL,
+            Retention::Period(period) => period.min(PERIODIC_MODE_INTERVAL_MAX),
+            Retention::Revisions(_) => REVISION_MODE_INTERVAL,
         }
     }
 

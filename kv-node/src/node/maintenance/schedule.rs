@@ -54,8 +54,8 @@ use crate::{
 
 /// Maximum interval between checks of whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The variable that tells the command where the backup is.
-const FILE_VARIABLE: &str = "QUORATE_BACKUP";
+/// The environment variable that passes the path of the backup to `--backup-command`.
+const BACKUP_PATH_ENV_VAR: &str = "QUORATE_BACKUP";
 /// How much is written before it is synced. The log waits behind a larger sync.
 const SYNC_BYTES: usize = 8 << 20;
 /// A backup is given up if nothing could be written for this long. Until then, nothing that it
@@ -122,8 +122,14 @@ enum ScheduleError {
     },
 }
 
-/// Saves backups while this node leads. Backups are throttled in favour of `writes`.
-pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: WriteStats) {
+/// Saves backups while this node leads. Backups are throttled when `write_stats` shows that writes
+/// slow down.
+pub(crate) async fn run(
+    node: Node,
+    schedule: Schedule,
+    options: CopyOptions,
+    write_stats: WriteStats,
+) {
     describe_gauge!(
         LAST_SUCCESS_METRIC,
         "When the last scheduled backup succeeded, in seconds since 1970."
@@ -136,7 +142,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, wr
         node,
         schedule,
         options,
-        writes,
+        write_stats,
     };
     scheduler.run().await;
 }
@@ -144,9 +150,9 @@ pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, wr
 struct BackupScheduler {
     node: Node,
     schedule: Schedule,
-    /// The flags for archives, standbys and encryption. Only the encryption matters here.
+    /// Only the encryption settings are used here.
     options: CopyOptions,
-    writes: WriteStats,
+    write_stats: WriteStats,
     last_success: Gauge,
     failures: Counter,
 }
@@ -175,9 +181,9 @@ impl BackupScheduler {
 
         // A follower may have a directory of its own. It compares the backups now, because by the
         // time it leads, a compaction may have erased the revisions that show a divergence.
-        if let Some(backups) = self.backup_dir()
+        if let Some(backup_dir) = self.backup_dir()
             && self.node.has_passed_startup_barrier()
-            && let Err(error) = self.preserve_diverged(&backups).await
+            && let Err(error) = self.preserve_diverged(&backup_dir).await
         {
             tracing::debug!(%error, "cannot compare the scheduled backups with the store");
         }
@@ -210,36 +216,37 @@ impl BackupScheduler {
             return Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()).into());
         }
 
-        let backups = &self.backup_dir().ok_or(ScheduleError::NoLineage)?;
-        if !self.preserve_diverged(backups).await? {
+        let backup_dir = &self.backup_dir().ok_or(ScheduleError::NoLineage)?;
+        let could_compare = self.preserve_diverged(backup_dir).await?;
+        if !could_compare {
             return Ok(());
         }
 
-        let mut latest = self.rotate(backups).await?;
+        let mut latest = self.rotate(backup_dir).await?;
         // A backup whose time is in the future has no age, so it does not postpone the next one.
         let is_due = !latest.as_ref().is_some_and(|latest| {
             let age = latest.saved_at.elapsed();
             age.is_ok_and(|age| age < self.schedule.interval)
         });
         if is_due {
-            self.save_backup(backups).await?;
-            latest = self.rotate(backups).await?;
+            self.save_backup(backup_dir).await?;
+            latest = self.rotate(backup_dir).await?;
         }
 
         let Some(SavedBackup { entry, saved_at }) = latest else {
             return Ok(());
         };
-        let file = backups.dir.join(&entry.name);
-        // `is_passed_on` means that the command has already succeeded for this backup.
+        let file = backup_dir.dir.join(&entry.name);
+        let has_command_succeeded = entry.is_passed_on;
         let command = self
             .schedule
             .command
             .as_ref()
-            .filter(|_| !entry.is_passed_on);
+            .filter(|_| !has_command_succeeded);
         if let Some(command) = command {
             self.run_backup_command(command, &file).await?;
-            self.run_blocking(backups, move |backups| {
-                Ok(backups.mark_command_succeeded(&entry)?)
+            self.run_blocking(backup_dir, move |backup_dir| {
+                Ok(backup_dir.mark_command_succeeded(&entry)?)
             })
             .await?;
         }
@@ -253,13 +260,13 @@ impl BackupScheduler {
         Ok(())
     }
 
-    /// Takes the backups out of the rotation that contain writes which the cluster no longer has.
+    /// Exempts from deletion the backups that contain writes which the cluster no longer has.
     /// Returns `false` if this member cannot tell now, because it may be behind.
-    async fn preserve_diverged(&self, backups: &BackupDir) -> Result<bool, ScheduleError> {
-        let entries = self.run_blocking(backups, |backups| {
-            backups
+    async fn preserve_diverged(&self, backup_dir: &BackupDir) -> Result<bool, ScheduleError> {
+        let entries = self.run_blocking(backup_dir, |backup_dir| {
+            backup_dir
                 .indexed_backups()
-                .map_err(unreadable_dir_error(backups))
+                .map_err(unreadable_dir_error(backup_dir))
         });
         let suspects = self.find_diverged(entries.await?)?;
         if suspects.is_empty() {
@@ -280,9 +287,11 @@ impl BackupScheduler {
             "These scheduled backups contain writes that the cluster no longer has, so they are never deleted: {}",
             names.join(", ")
         );
-        self.run_blocking(backups, move |backups| Ok(backups.preserve(&diverged)?))
-            .await?;
-        tracing::warn!(dir = %backups.dir.display(), "{text}");
+        self.run_blocking(backup_dir, move |backup_dir| {
+            Ok(backup_dir.preserve(&diverged)?)
+        })
+        .await?;
+        tracing::warn!(dir = %backup_dir.dir.display(), "{text}");
         self.node
             .instruments()
             .timeline()
@@ -300,13 +309,15 @@ impl BackupScheduler {
                 unix_ms,
                 log_end,
             } = entry.point;
-            let log_evidence = terms
+            // `log_end` identifies the last log entry that the backup contains.
+            let is_log_different = terms
                 .as_ref()
                 .zip(log_end)
-                .map(|(terms, end)| terms.check_contains(end));
+                .is_some_and(|(terms, end)| terms.check_contains(end) == Evidence::Contradicts);
 
+            // The last check compares when the store and the backup say the revision was written.
             if self.node.store().revision() < revision
-                || log_evidence == Some(Evidence::Contradicts)
+                || is_log_different
                 || Evidence::from_timestamps(self.revision_unix_ms(revision)?, unix_ms)
                     == Evidence::Contradicts
             {
@@ -334,15 +345,18 @@ impl BackupScheduler {
     /// When a revision was written, unless it has been compacted.
     fn revision_unix_ms(&self, revision: i64) -> Result<Option<u64>, StoreFault> {
         let limit = 1;
+        // An author record holds the client and the time of a write.
         let authors = block_in_place(|| self.node.store().authors(revision..=revision, limit))?;
         Ok(authors.first().map(|author| author.unix_ms))
     }
 
     /// Deletes the backups beyond the retained number, and returns the latest one.
-    async fn rotate(&self, backups: &BackupDir) -> Result<Option<SavedBackup>, ScheduleError> {
-        let kept = self.schedule.kept;
-        self.run_blocking(backups, move |backups| {
-            backups.rotate(kept).map_err(unreadable_dir_error(backups))
+    async fn rotate(&self, backup_dir: &BackupDir) -> Result<Option<SavedBackup>, ScheduleError> {
+        let retained_count = self.schedule.kept;
+        self.run_blocking(backup_dir, move |backup_dir| {
+            backup_dir
+                .rotate(retained_count)
+                .map_err(unreadable_dir_error(backup_dir))
         })
         .await
     }
@@ -351,11 +365,11 @@ impl BackupScheduler {
     /// and reports the stall periodically.
     async fn run_blocking<T: Send + 'static>(
         &self,
-        backups: &BackupDir,
+        backup_dir: &BackupDir,
         work: impl FnOnce(&BackupDir) -> Result<T, ScheduleError> + Send + 'static,
     ) -> Result<T, ScheduleError> {
-        let backups = backups.clone();
-        let mut task = std::pin::pin!(spawn_blocking(move || work(&backups)));
+        let backup_dir = backup_dir.clone();
+        let mut task = std::pin::pin!(spawn_blocking(move || work(&backup_dir)));
         loop {
             if let Ok(result) = timeout(STALL_TIMEOUT, &mut task).await {
                 return result?;
@@ -371,21 +385,23 @@ impl BackupScheduler {
         }
     }
 
-    async fn save_backup(&self, backups: &BackupDir) -> Result<(), ScheduleError> {
+    async fn save_backup(&self, backup_dir: &BackupDir) -> Result<(), ScheduleError> {
         // On a full disk, release the reserved space and wait until the store can write again.
         self.node.inner.space.make_room().await;
 
-        // The store is compressed, but a backup is not.
+        // Estimate the size of the backup. The store is compressed, but a backup is not.
         let bytes = self
             .node
             .status()
             .db_used_bytes
             .max(self.node.store().live_bytes());
         let file = self
-            .run_blocking(backups, move |backups| begin_backup(backups, bytes))
+            .run_blocking(backup_dir, move |backup_dir| {
+                begin_backup(backup_dir, bytes)
+            })
             .await?;
 
-        let backups = backups.clone();
+        let backup_dir = backup_dir.clone();
         let point = match self.write_backup(file).await {
             Ok(point) => point,
             Err(error) => {
@@ -393,14 +409,14 @@ impl BackupScheduler {
                 // timeout keeps a hung disk from suppressing the error report.
                 let _ = timeout(
                     STALL_TIMEOUT,
-                    spawn_blocking(move || backups.remove_partial_backup()),
+                    spawn_blocking(move || backup_dir.remove_partial_backup()),
                 )
                 .await;
                 return Err(error);
             }
         };
 
-        spawn_blocking(move || finish_backup(&backups, point)).await??;
+        spawn_blocking(move || finish_backup(&backup_dir, point)).await??;
         let text = format!(
             "A scheduled backup of revision {} was saved",
             point.revision
@@ -413,9 +429,9 @@ impl BackupScheduler {
     }
 
     async fn write_backup(&self, mut file: File) -> Result<BackupPoint, ScheduleError> {
-        let mut rate_limiter = RateLimiter::new(self.writes.clone());
+        let mut rate_limiter = RateLimiter::new(self.write_stats.clone());
         let mut unsynced_bytes = 0;
-        let mut is_first = true;
+        let mut is_first_chunk = true;
         let (position, chunks) = backup::stream_from_node(&self.node).await;
         let point = position
             .map(|position| self.backup_point(position))
@@ -425,22 +441,20 @@ impl BackupScheduler {
 
         loop {
             let chunk = chunks.next().await.ok_or(ScheduleError::Interrupted)??;
-            if is_first {
-                is_first = false;
+            if is_first_chunk {
+                is_first_chunk = false;
                 // The first chunk reveals the size of the backup. With small values, it is several
                 // times the size of the data.
                 let dir = self.schedule.dir.clone();
                 let bytes = chunk.remaining_bytes;
-                let checked = spawn_blocking(move || check_space(&dir, bytes));
-                timeout(STALL_TIMEOUT, checked).await???;
+                run_with_stall_timeout(move || check_space(&dir, bytes)).await??;
             }
 
             rate_limiter.acquire(chunk.bytes.len()).await;
             unsynced_bytes += chunk.bytes.len();
             let should_sync = unsynced_bytes >= SYNC_BYTES;
             let bytes = encryptor.push(chunk.bytes)?;
-            let written = spawn_blocking(move || write_chunk(file, &bytes, should_sync));
-            file = timeout(STALL_TIMEOUT, written).await???;
+            file = run_with_stall_timeout(move || write_chunk(file, &bytes, should_sync)).await??;
             if should_sync {
                 unsynced_bytes = 0;
             }
@@ -452,11 +466,7 @@ impl BackupScheduler {
 
         let should_sync = true;
         let trailer = encryptor.finish()?;
-        timeout(
-            STALL_TIMEOUT,
-            spawn_blocking(move || write_chunk(file, &trailer, should_sync)),
-        )
-        .await???;
+        run_with_stall_timeout(move || write_chunk(file, &trailer, should_sync)).await??;
         point.ok_or(ScheduleError::Interrupted)
     }
 
@@ -464,15 +474,15 @@ impl BackupScheduler {
     async fn run_backup_command(&self, command: &str, file: &Path) -> Result<(), ScheduleError> {
         let child = Command::new("/bin/sh")
             .args(["-c", command])
-            .env(FILE_VARIABLE, file)
+            .env(BACKUP_PATH_ENV_VAR, file)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn()
             .map_err(ScheduleError::Command)?;
-        // Kills any processes that the command leaves running.
-        let _group = Group::of(&child);
+        // When dropped, kills any processes that the command leaves running.
+        let _process_group_guard = Group::of(&child);
 
         let output = timeout(self.schedule.interval, child.wait_with_output())
             .await
@@ -490,6 +500,13 @@ impl BackupScheduler {
     }
 }
 
+/// Runs `work` on a blocking thread, and stops waiting for it after `STALL_TIMEOUT`.
+async fn run_with_stall_timeout<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ScheduleError> {
+    Ok(timeout(STALL_TIMEOUT, spawn_blocking(work)).await??)
+}
+
 fn write_chunk(mut file: File, bytes: &[u8], should_sync: bool) -> io::Result<File> {
     file.write_all(bytes)?;
     if should_sync {
@@ -498,15 +515,15 @@ fn write_chunk(mut file: File, bytes: &[u8], should_sync: bool) -> io::Result<Fi
     Ok(file)
 }
 
-fn unreadable_dir_error(backups: &BackupDir) -> impl FnOnce(io::Error) -> ScheduleError {
-    move |error| ScheduleError::Unreadable(backups.dir.clone(), error)
+fn unreadable_dir_error(backup_dir: &BackupDir) -> impl FnOnce(io::Error) -> ScheduleError {
+    move |error| ScheduleError::Unreadable(backup_dir.dir.clone(), error)
 }
 
 /// Creates the file for the next backup, if there is enough space.
-fn begin_backup(backups: &BackupDir, backup_bytes: u64) -> Result<File, ScheduleError> {
-    backups.remove_partial_backup();
-    check_space(&backups.dir, backup_bytes)?;
-    Ok(backups.create_partial_backup()?)
+fn begin_backup(backup_dir: &BackupDir, backup_bytes: u64) -> Result<File, ScheduleError> {
+    backup_dir.remove_partial_backup();
+    check_space(&backup_dir.dir, backup_bytes)?;
+    Ok(backup_dir.create_partial_backup()?)
 }
 
 fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
@@ -523,13 +540,13 @@ fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
     Ok(())
 }
 
-/// Checks a complete backup, and gives it its name.
-fn finish_backup(backups: &BackupDir, point: BackupPoint) -> Result<(), ScheduleError> {
+/// Verifies a complete backup, and renames it to its final name.
+fn finish_backup(backup_dir: &BackupDir, point: BackupPoint) -> Result<(), ScheduleError> {
     // Verify the backup unless it is encrypted: a backup that cannot be restored is worse than
     // none.
-    if !backups.is_encrypted {
-        Backup::hash_of(&backups.partial_path())
-            .map_err(|error| ScheduleError::Unusable(backups.partial_path(), error))?;
+    if !backup_dir.is_encrypted {
+        Backup::hash_of(&backup_dir.partial_path())
+            .map_err(|error| ScheduleError::Unusable(backup_dir.partial_path(), error))?;
     }
-    Ok(backups.commit_partial_backup(point)?)
+    Ok(backup_dir.commit_partial_backup(point)?)
 }

@@ -40,7 +40,8 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
 }
 
 /// Verifies every value, and returns the number of bytes verified, or the first damage. Continues
-/// after damage, so that the store records all of it.
+/// after damage, so that the store records all of it. The outer error means that the blocking
+/// thread has failed.
 async fn scrub_store(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut scrub = Scrub::default();
     let mut first_damage = None;
@@ -49,6 +50,7 @@ async fn scrub_store(store: &Store) -> Result<Result<u64, StoreFault>, JoinError
 
         let store = store.clone();
         let bytes_before = scrub.bytes();
+        // `scrub` holds the position of the scan, so the blocking thread hands it back.
         let has_more;
         (has_more, scrub) =
             spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub))

@@ -15,7 +15,7 @@ use crate::runtime::blocking::spawn_blocking;
 
 /// The pause after a slice is this many times as long as the slice, which leaves most of the time
 /// to requests.
-const PAUSE_FACTOR: u32 = 4;
+const PAUSE_TO_WORK_RATIO: u32 = 4;
 /// Bounds for the pause after a slice.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -28,8 +28,8 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
         let store = store.clone();
         let started_at = Instant::now();
         let pause = match spawn_blocking(move || sweep_slice(&store, quota_bytes)).await {
-            Ok(Ok(true)) => pause_after_slice(started_at.elapsed()),
-            Ok(Ok(false)) => SWEEP_INTERVAL,
+            Ok(Ok(has_more_work)) if has_more_work => pause_after_slice(started_at.elapsed()),
+            Ok(Ok(_)) => SWEEP_INTERVAL,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot free compacted revisions yet");
                 SWEEP_INTERVAL
@@ -41,15 +41,19 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
 }
 
 pub(super) fn pause_after_slice(slice_duration: Duration) -> Duration {
-    (slice_duration * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+    (slice_duration * PAUSE_TO_WORK_RATIO).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// Performs one slice, and returns whether there may be more to do. If there is not, it shrinks
 /// files that are nearly as large as the quota although much less is in use. Their size would
 /// otherwise suggest that writes will soon be rejected.
 fn sweep_slice(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
+    let has_more_to_save = store.save_index_step()?;
+    if has_more_to_save {
+        return Ok(true);
+    }
     // Unlike `Store::sweep_step`, this keeps compacted revisions that are not archived yet.
-    if store.save_index_step()? || retained::sweep_step(store)? == SweepStep::Removed {
+    if retained::sweep_step(store)? == SweepStep::Removed {
         return Ok(true);
     }
     if should_reclaim_space(store.size()?, quota_bytes) {

@@ -1,4 +1,5 @@
-//! Purges entries that a leader cannot read for a follower, which then gets a snapshot instead.
+//! Purges log entries that a follower needs but the leader cannot read from its disk. The follower
+//! then gets a snapshot instead.
 
 use std::time::Duration;
 
@@ -14,23 +15,23 @@ const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs until Raft stops.
 pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
     // A watch channel with the log indexes that this task shares with replication.
-    let extent = network.log_extent();
-    let applied = store.applied().map_or(0, |applied| applied.index);
-    // Tell the log store that the applied entries are committed, because it requests a purge only
-    // for committed entries. Returning `false` changes the value without waking the receivers.
-    extent.send_if_modified(|extent| {
-        extent.applied_at_start = applied;
+    let shared_indexes = network.log_extent();
+    let applied_index = store.applied().map_or(0, |point| point.index);
+    // The log store reports unreadable entries only if they are committed, so tell it that those
+    // applied before this start are. Returning `false` changes the value without waking receivers.
+    shared_indexes.send_if_modified(|indexes| {
+        indexes.applied_at_start = applied_index;
         false
     });
 
     loop {
         tokio::time::sleep(UNREADABLE_CHECK_INTERVAL).await;
-        let purged = wal.purged().map(|purged| purged.index);
-        let unreadable = extent.borrow().unreadable_upto;
+        let purged_index = wal.purged().map(|position| position.index);
+        let last_unreadable_index = shared_indexes.borrow().unreadable_upto;
         // Purge nothing while the store is damaged: it cannot provide a snapshot, and may need the
         // readable entries for its own recovery.
-        let Some(purge_index) = unreadable
-            .filter(|purge_index| Some(*purge_index) > purged && store.damage().is_none())
+        let Some(purge_up_to) = last_unreadable_index
+            .filter(|purge_up_to| Some(*purge_up_to) > purged_index && store.damage().is_none())
         else {
             continue;
         };
@@ -38,13 +39,13 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
         // Taking a snapshot syncs the store. openraft purges no further than its last snapshot, so
         // this can take two rounds.
         if raft.trigger().snapshot().await.is_err()
-            || raft.trigger().purge_log(purge_index).await.is_err()
+            || raft.trigger().purge_log(purge_up_to).await.is_err()
         {
             return;
         }
         // End replication to followers that still need these entries, so that they get a snapshot.
-        extent.send_modify(|extent| {
-            extent.forced_purge_index = extent.forced_purge_index.max(purge_index)
+        shared_indexes.send_modify(|indexes| {
+            indexes.forced_purge_index = indexes.forced_purge_index.max(purge_up_to)
         });
     }
 }

@@ -27,19 +27,30 @@ type Records = [(Revision, Record)];
 pub(super) struct StandbyLeader<'a> {
     pub node: &'a Node,
     pub term: u64,
-    /// See [`crate::node::change_stream::CopyOptions::entry_bytes_max`].
+    /// The size at which copied data is split into several log entries. It is half of the log's
+    /// limit for one entry.
     pub entry_bytes_max: usize,
 }
 
-fn estimated_bytes(records: &Records) -> usize {
-    let payload_bytes: usize = records
+fn key_and_value_bytes(records: &Records) -> usize {
+    records
         .iter()
         .map(|(_, record)| match record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),
         })
-        .sum();
-    payload_bytes + RECORD_OVERHEAD_BYTES * records.len()
+        .sum()
+}
+
+fn estimated_bytes(records: &Records) -> usize {
+    key_and_value_bytes(records) + RECORD_OVERHEAD_BYTES * records.len()
+}
+
+/// `records` must not be empty.
+fn first_and_last_revision(records: &Records) -> (i64, i64) {
+    let (first, _) = &records[0];
+    let (last, _) = &records[records.len() - 1];
+    (first.main, last.main)
 }
 
 /// Splits records at revision boundaries. A part exceeds `bytes_max` only if it is a single
@@ -50,14 +61,14 @@ fn split_records(records: &Records, bytes_max: usize) -> Vec<&Records> {
     let mut end = 0;
     let mut bytes = 0;
 
-    for revision in records.chunk_by(|a, b| a.0.main == b.0.main) {
-        let revision_bytes = estimated_bytes(revision);
+    for revision_records in records.chunk_by(|(a, _), (b, _)| a.main == b.main) {
+        let revision_bytes = estimated_bytes(revision_records);
         if end > start && bytes + revision_bytes > bytes_max {
             parts.push(&records[start..end]);
             start = end;
             bytes = 0;
         }
-        end += revision.len();
+        end += revision_records.len();
         bytes += revision_bytes;
     }
 
@@ -84,13 +95,13 @@ impl StandbyLeader<'_> {
         Ok(self.node.propose_and_wait_in_term(self.term, &copy).await?)
     }
 
-    /// Applies a copy of any size. Revisions up to `compacted` may delete keys that this cluster
-    /// never had.
+    /// Applies a copy of any size. Revisions up to `source_compacted`, the source's compacted
+    /// revision, may delete keys that this cluster never had.
     pub(super) async fn apply_copy(
         self,
         mut copied: Copied,
         authors: &[Authorship],
-        compacted: i64,
+        source_compacted: i64,
     ) -> Result<(), ReplicationError> {
         if estimated_bytes(&copied.records) <= self.entry_bytes_max {
             return self
@@ -112,21 +123,24 @@ impl StandbyLeader<'_> {
         }
 
         for part in split_records(&records, self.entry_bytes_max) {
-            let first = part[0].0.main;
-            let last = part[part.len() - 1].0.main;
-            let authors = &authors[authors.partition_point(|author| author.revision < first)..];
-            let authors = &authors[..authors.partition_point(|author| author.revision <= last)];
+            let (first_revision, last_revision) = first_and_last_revision(part);
+            // Narrow the authors, which are sorted by revision, to those of this part.
+            let authors =
+                &authors[authors.partition_point(|author| author.revision < first_revision)..];
+            let authors =
+                &authors[..authors.partition_point(|author| author.revision <= last_revision)];
 
             // `CopyLarge` requires that all members understand a cluster configuration.
             let is_large =
                 estimated_bytes(part) > self.entry_bytes_max && self.node.can_amend_config();
-            test_only_bug!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
+            test_only_bug!("large-revision-stops-standby" if is_large => return Err(ReplicationError::UnreadableChanges));
             if is_large {
                 assert_eq!(
-                    first, last,
+                    first_revision, last_revision,
                     "only a single revision may exceed the entry size"
                 );
-                self.apply_large_revision(part, authors, last <= compacted)
+                let is_compacted = last_revision <= source_compacted;
+                self.apply_large_revision(part, authors, is_compacted)
                     .await?;
             } else if self.exceeds_log_entry_limit(part) {
                 // The revision needs `CopyLarge`, which not all members are known to support. A
@@ -135,7 +149,7 @@ impl StandbyLeader<'_> {
             } else {
                 let part = Copied {
                     records: part.to_vec(),
-                    revision: last,
+                    revision: last_revision,
                     ..Copied::default()
                 };
                 self.apply_with_authors(StandbyChange::Copy(part), authors)
@@ -150,7 +164,7 @@ impl StandbyLeader<'_> {
     /// Whether keys and values alone exceed the limit of the log, of which `entry_bytes_max` is
     /// half.
     fn exceeds_log_entry_limit(self, records: &Records) -> bool {
-        estimated_bytes(records) - RECORD_OVERHEAD_BYTES * records.len() > 2 * self.entry_bytes_max
+        key_and_value_bytes(records) > 2 * self.entry_bytes_max
     }
 
     /// Applies one revision that exceeds `entry_bytes_max`, in a more compact encoding.
@@ -164,13 +178,12 @@ impl StandbyLeader<'_> {
         let packed = block_in_place(|| {
             self.node.store().with_state(|state| {
                 // Skip compacted deletions of keys that this cluster never had.
+                let deletes_unknown_key = |record: &Record| {
+                    matches!(record, Record::Delete { .. }) && state.created(record.key()).is_none()
+                };
                 let records: Vec<_> = records
                     .iter()
-                    .filter(|(_, record)| {
-                        !is_compacted
-                            || matches!(record, Record::Put(_))
-                            || state.created(record.key()).is_some()
-                    })
+                    .filter(|(_, record)| !(is_compacted && deletes_unknown_key(record)))
                     .cloned()
                     .collect();
                 (!records.is_empty()).then(|| LargeRevision::pack(state, &records))
@@ -200,13 +213,20 @@ mod tests {
     proptest! {
         #[test]
         fn split_keeps_revisions_whole_and_oversized_parts_have_one_revision(sizes in prop::collection::vec(1..12_i64, 0..40)) {
-            let revision = |(size, main): (i64, i64)| (0..size).map(move |sub| (Revision { main, sub }, Record::Delete { key: "k".into() }));
-            let records: Vec<_> = sizes.into_iter().zip(2..).flat_map(revision).collect();
+            // `sizes` has the number of records of each revision. The first revision is 2.
+            let records_of_revision = |(size, main): (i64, i64)| {
+                (0..size).map(move |sub| (Revision { main, sub }, Record::Delete { key: "k".into() }))
+            };
+            let records: Vec<_> = sizes.into_iter().zip(2..).flat_map(records_of_revision).collect();
 
-            let parts = split_records(&records, 1000);
+            let bytes_max = 1000;
+            let parts = split_records(&records, bytes_max);
             prop_assert_eq!(&parts.concat(), &records);
             for part in parts {
-                prop_assert!(part[0].0.sub == 0 && (estimated_bytes(part) <= 1000 || part[0].0.main == part[part.len() - 1].0.main));
+                let (first_record_revision, _) = &part[0];
+                let starts_at_revision_boundary = first_record_revision.sub == 0;
+                let (first_revision, last_revision) = first_and_last_revision(part);
+                prop_assert!(starts_at_revision_boundary && (estimated_bytes(part) <= bytes_max || first_revision == last_revision));
             }
         }
     }

@@ -34,7 +34,7 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum stall timeout during a backup download. A source counts its keys before it sends the
 /// first byte.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
+const BACKUP_STALL_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 const NOT_FOLLOWING: &str = "its leader lacks --standby-of: give all members the flag";
 
@@ -90,12 +90,28 @@ struct FailoverDriver<'a> {
 struct ReplicationStatus {
     /// The source's latest revision; `None` until the source has reported one.
     source_revision: Option<i64>,
-    /// When the standby was last fully caught up, by the monotonic clock and in Unix milliseconds.
-    caught_up_at: Option<(Instant, u64)>,
+    /// When the standby was last fully caught up.
+    caught_up_at: Option<Timestamp>,
     /// Why the last promotion was abandoned, if it was.
     promotion_error: Option<String>,
     /// Why a forced promotion proceeded without the primary, if it did.
     forced_because: Option<String>,
+}
+
+/// One moment, by the monotonic clock and by the wall clock.
+#[derive(Clone, Copy)]
+struct Timestamp {
+    instant: Instant,
+    unix_ms: u64,
+}
+
+impl Timestamp {
+    fn now(node: &Node) -> Timestamp {
+        Timestamp {
+            instant: Instant::now(),
+            unix_ms: node.unix_ms(),
+        }
+    }
 }
 
 impl FailoverDriver<'_> {
@@ -121,10 +137,10 @@ impl FailoverDriver<'_> {
             promotion: Promotion::from_source(source),
             revision,
             is_empty,
-            source: source_kind,
-            // The target of `migrate` has a source too, but has never followed it with
-            // `--standby-of`, and is not a fenced primary.
-            is_migrating: self.upstream.is_none()
+            source_kind,
+            // A cluster that the `migrate` command fills also has a source. Unlike a standby it has
+            // never followed one with `--standby-of`, and unlike a former primary it is not fenced.
+            is_migration_target: self.upstream.is_none()
                 && !cluster_config.has_followed
                 && source.is_some_and(|source| !source.is_fenced()),
             // A fallback that has been compacted can no longer be read.
@@ -142,6 +158,7 @@ impl FailoverDriver<'_> {
 
         let mut report = copies::Standby::default();
         report.state = state.unwrap_or(StandbyState::Primary).name().to_owned();
+        // The source that this cluster is a standby of.
         report.of = self.upstream.map(Upstream::to_string);
         report.revision = view.revision;
         report.error = self
@@ -161,11 +178,11 @@ impl FailoverDriver<'_> {
         if should_report_lag {
             let lag = status
                 .caught_up_at
-                .map_or(self.started_at, |(at, _)| at)
+                .map_or(self.started_at, |at| at.instant)
                 .elapsed();
             report.lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
             report.source_revision = status.source_revision;
-            report.complete_unix_ms = status.caught_up_at.map(|(_, unix_ms)| unix_ms);
+            report.complete_unix_ms = status.caught_up_at.map(|at| at.unix_ms);
             if report.error.is_none() && self.upstream.is_none() {
                 report.error = Some(NOT_FOLLOWING.to_owned());
             }
@@ -196,7 +213,7 @@ impl FailoverDriver<'_> {
         // `disputed` names a history in which this standby and its source have different writes.
         let is_disputed = cluster_config.disputed? == cluster_config.history.as_ref()?.id;
         (is_disputed && view.role != Role::Primary)
-            .then(|| ReplicationError::OtherHistory.to_string())
+            .then(|| ReplicationError::SourceHasOtherHistory.to_string())
     }
 
     async fn run_failover(&self, mut replicator: Option<Replicator<'_>>) {
@@ -252,13 +269,14 @@ impl FailoverDriver<'_> {
         let leader = self.leader;
         match (action, replicator) {
             (Action::BecomeStandby, _) => {
+                // The ID of the source is not known yet. The first replication step records it.
                 let source = Role::Unidentified.to_source().expect("it is a standby");
                 leader.apply_change(StandbyChange::redirect(source)).await?;
             }
             // As the primary, make sure that the other cluster accepts no writes.
             (Action::Guard, Some(replicator)) => {
-                // A primary lacks nothing, so its lag begins when it is fenced.
-                self.status.lock().caught_up_at = Some((Instant::now(), leader.node.unix_ms()));
+                // A primary is always caught up, so that its lag starts at zero when it is fenced.
+                self.status.lock().caught_up_at = Some(Timestamp::now(leader.node));
                 tokio::select! {
                     result = replicator.prevent_split_brain() => result?,
                     () = leader.node.wait_for_source(|source| source.is_some()) => {}
@@ -267,25 +285,26 @@ impl FailoverDriver<'_> {
             // A timeline is the part of an archive that one cluster has written. With
             // `recheck_timeline`, first check whether the source has begun a new one.
             (Action::Follow { recheck_timeline }, Some(replicator)) => {
+                // The flag is set only during a promotion attempt, so any error is outdated.
                 if *recheck_timeline {
                     self.status.lock().promotion_error = None;
                 }
                 return self
                     .follow(replicator, *recheck_timeline)
                     .await
-                    .map(|source_status| Some(Event::Followed(source_status)));
+                    .map(|source_status| Some(Event::Replicated(source_status)));
             }
             (Action::Fence { token }, Some(replicator)) => {
                 return replicator
                     .fence(*token)
                     .await
-                    .map(|is_conditional| Some(Event::Fenced { is_conditional }));
+                    .map(|is_conditional| Some(Event::FenceSent { is_conditional }));
             }
             (Action::Withdraw, Some(replicator)) => {
                 return replicator
                     .withdraw_fence()
                     .await
-                    .map(|()| Some(Event::Withdrawn));
+                    .map(|()| Some(Event::FenceWithdrawn));
             }
             (Action::Promote, _) => leader.promote().await?,
             // Reverting to the fallback writes new revisions, which needs space.
@@ -294,7 +313,7 @@ impl FailoverDriver<'_> {
                     && leader.node.is_seeding()
                     && leader.node.is_out_of_space() =>
             {
-                self.abandon_promotion(view, ReplicationError::NoSpace.to_string())
+                self.abandon_promotion(view, ReplicationError::NoSpaceForFallback.to_string())
                     .await?;
             }
             (Action::Force(reason), _) => {
@@ -320,7 +339,7 @@ impl FailoverDriver<'_> {
         recheck_timeline: bool,
     ) -> Result<SourceStatus, ReplicationError> {
         let node = self.leader.node;
-        let started_at = (Instant::now(), node.unix_ms());
+        let started_at = Timestamp::now(node);
         let source_status = replicator.replicate_next(recheck_timeline).await?;
 
         let mut status = self.status.lock();
@@ -346,9 +365,9 @@ impl FailoverDriver<'_> {
         self.status.lock().promotion_error = Some(reason);
         self.publish_report();
 
-        let id = view.promotion.map_or(0, Promotion::id);
+        let promotion_id = view.promotion.map_or(0, Promotion::id);
         self.leader
-            .apply_change(StandbyChange::Abandon { id })
+            .apply_change(StandbyChange::Abandon { id: promotion_id })
             .await
     }
 
@@ -380,7 +399,7 @@ impl FailoverDriver<'_> {
             }
 
             let timeout_min = if self.transfer.download_status(upstream).is_some() {
-                BACKUP_TIMEOUT
+                BACKUP_STALL_TIMEOUT_MIN
             } else {
                 Duration::ZERO
             };
@@ -403,7 +422,7 @@ impl FailoverDriver<'_> {
         let failure = match &event {
             Some(
                 Event::Failed { reason, .. }
-                | Event::Followed(SourceStatus {
+                | Event::Replicated(SourceStatus {
                     stale_reason: Some(reason),
                     ..
                 }),
@@ -425,7 +444,7 @@ impl FailoverDriver<'_> {
         match (action, result) {
             (Action::Guard, _) | (_, Err(_)) => RETRY_INTERVAL,
             (Action::Wait, _) => POLL_INTERVAL,
-            (_, Ok(Some(Event::Followed(source_status)))) if source_status.is_caught_up => {
+            (_, Ok(Some(Event::Replicated(source_status)))) if source_status.is_caught_up => {
                 self.upstream.map_or(POLL_INTERVAL, Upstream::poll_interval)
             }
             _ => Duration::ZERO,
@@ -453,13 +472,15 @@ fn assert_action_allowed(action: &Action, view: &ClusterView) {
 /// The state shown in the status; `None` if the cluster takes no part in failover.
 fn standby_state(view: &ClusterView, has_caught_up: bool) -> Option<StandbyState> {
     Some(match view.role {
-        Role::Primary => view.source.map(|_| StandbyState::Primary)?,
-        _ if view.is_migrating => return None,
+        Role::Primary if view.source_kind.is_none() => return None,
+        Role::Primary => StandbyState::Primary,
+        _ if view.is_migration_target => return None,
         Role::Diverged { .. } => StandbyState::Diverged,
-        _ if view.promotion.is_some() && view.source.is_some() => StandbyState::Promoting,
+        _ if view.promotion.is_some() && view.source_kind.is_some() => StandbyState::Promoting,
         Role::Fenced { .. } => StandbyState::Fenced,
-        // Without `--standby-of`, a former primary cannot follow its successor.
-        Role::Succeeded { .. } if view.source.is_none() => StandbyState::Fenced,
+        // `Succeeded` is a former primary whose successor has taken over. Without `--standby-of`,
+        // it cannot follow that successor.
+        Role::Succeeded { .. } if view.source_kind.is_none() => StandbyState::Fenced,
         Role::Seeding { .. } => StandbyState::Seeding,
         _ if view.is_empty && !has_caught_up => StandbyState::Seeding,
         _ => StandbyState::Following,

@@ -27,37 +27,37 @@ pub(super) enum ReplicationError {
         "the source has another history than this cluster, which keeps its data. If the source has lost its own, promote this cluster \
          with --force; otherwise check --standby-of, or stop all members, move their data directories aside, and start them again"
     )]
-    OtherHistory,
+    SourceHasOtherHistory,
     #[error("the source has restarted with an older log, so its history is compared again")]
-    LogChanged,
+    SourceLogChanged,
     #[error(
         "the source has the same ID as this cluster: give the standby another --initial-cluster-token"
     )]
-    SameId,
+    SameClusterId,
     #[error("the source is at revision {0}, which is behind this cluster")]
     SourceBehind(i64),
     #[error(
         "both clusters are empty, and each is the standby of the other: move the data directories of the primary aside, and start it without --standby-of"
     )]
-    BothEmpty,
+    BothClustersEmpty,
     #[error("both clusters accept writes: one that already has data does not become a standby")]
     TwoPrimaries,
     #[error("its changes cannot be read: run the same release")]
-    Unreadable,
+    UnreadableChanges,
     #[error("the source has sent an outdated or incomplete backup")]
-    BadBackup,
+    UnusableBackup,
     #[error("it waits for a full backup to arrive in the archive")]
-    AwaitsBackup,
+    NoBackupInArchive,
     #[error("the primary has not written to this archive yet")]
     NoTimeline,
     #[error(
         "timelines {0} and {1} of the archive belong to different lineages that both continued: move the directory of the one that is not needed out of the archive"
     )]
-    Rivals(u32, u32),
+    ConflictingTimelines(u32, u32),
     #[error("another cluster has replaced the primary by force")]
-    Replaced,
+    PrimaryReplacedByForce,
     #[error("it needs space to go back to its last complete state: raise --quota-backend-bytes")]
-    NoSpace,
+    NoSpaceForFallback,
 }
 
 impl ReplicationError {
@@ -67,11 +67,11 @@ impl ReplicationError {
         matches!(
             self,
             Self::Archive(Key(_) | Damaged { .. })
-                | Self::OtherHistory
-                | Self::Unreadable
-                | Self::AwaitsBackup
+                | Self::SourceHasOtherHistory
+                | Self::UnreadableChanges
+                | Self::NoBackupInArchive
                 | Self::NoTimeline
-                | Self::Replaced
+                | Self::PrimaryReplacedByForce
         )
     }
 }

@@ -2,10 +2,10 @@
 //! this cluster's history.
 //!
 //! A source whose disks were rolled back keeps its lineage ID, and its next compaction erases the
-//! evidence. The standby therefore stores the dispute in its replicated configuration. It then
-//! copies nothing until the source shows the standby's last revision with the same timestamp, which
-//! means that the right disks are back. A full backup cannot prove that. `source_log` finds the
-//! rollbacks that revisions do not show.
+//! evidence. The standby therefore marks the lineage as *disputed* in its replicated configuration.
+//! It then copies nothing until the source shows the standby's last revision with the same
+//! timestamp, which means that the right disks are back. A full backup cannot prove that.
+//! `source_log` finds the rollbacks that revisions do not show.
 //!
 //! This cluster is a *standby*, and its *source* is another cluster or that cluster's archive, in
 //! which each writer has its own *timeline*. A *lineage* is one continuous sequence of revisions,
@@ -43,13 +43,13 @@ const SEED_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Replicator<'a> {
     leader: StandbyLeader<'a>,
     upstream: &'a Upstream,
-    /// The directory for a downloaded full backup.
-    dir: &'a Path,
+    download_dir: &'a Path,
     transfer: &'a TransferProgress,
     cursor: StreamCursor,
     /// The source's lineage, as of the last applied changes.
     source_lineage: Option<Lineage>,
-    /// A backup that is not applied completely. The source may be lost before it can send another.
+    /// A downloaded backup that is not completely applied yet. It is kept for the next attempt,
+    /// because the source may be lost before it can send another.
     pending_backup: Option<DownloadedBackup>,
     /// The earliest time for the next attempt after a full backup has failed.
     next_seed_at: Instant,
@@ -61,13 +61,13 @@ impl<'a> Replicator<'a> {
     pub(super) fn new(
         leader: StandbyLeader<'a>,
         upstream: &'a Upstream,
-        dir: &'a Path,
+        download_dir: &'a Path,
         transfer: &'a TransferProgress,
     ) -> Replicator<'a> {
         Replicator {
             leader,
             upstream,
-            dir,
+            download_dir,
             transfer,
             cursor: StreamCursor::default(),
             source_lineage: None,
@@ -123,7 +123,7 @@ impl<'a> Replicator<'a> {
             lineage: local_lineage.as_ref(),
         };
 
-        let next = self
+        let fetched = self
             .fetch_next(&mut cursor, expected, role, revision)
             .await?;
         self.leader.check_source_log(cursor.source.as_ref()).await?;
@@ -132,8 +132,11 @@ impl<'a> Replicator<'a> {
             is_caught_up: true,
             ..SourceStatus::default()
         };
-        match next.prepend_deferred_changes(cursor.deferred.take()) {
+        // Changes that an earlier step deferred (see `may_be_outdated`) are applied with these.
+        match fetched.prepend_deferred_changes(cursor.deferred.take()) {
             FetchOutcome::Changes(changes) => {
+                // `newest` was the source's revision when the changes were read. An archive may
+                // have advanced to `end_revision` since.
                 status.revision = Some(changes.newest.max(cursor.end_revision.unwrap_or(0)));
                 status.is_caught_up = changes.are_current();
                 let remote_lineage = cursor.lineage.as_ref();
@@ -186,7 +189,7 @@ impl<'a> Replicator<'a> {
     ) -> Result<FetchOutcome, ReplicationError> {
         // Interrupted seeding must finish from a backup. The stream may reach back far enough, but
         // lacks the leases that are copied last.
-        let next = match role {
+        let fetched = match role {
             Role::Seeding { .. } => {
                 self.check_source_while_seeding(expected, revision).await?;
                 FetchOutcome::NeedsBackup
@@ -197,14 +200,14 @@ impl<'a> Replicator<'a> {
                     .await?
             }
         };
-        Ok(next)
+        Ok(fetched)
     }
 
-    /// Notes which cluster a new standby follows.
+    /// Asks the source for its cluster ID, and records that this new standby follows it.
     async fn identify_source(&self) -> Result<(), ReplicationError> {
         let source_id = self.upstream.cluster_id().await?;
         if source_id == self.local_id() {
-            return Err(ReplicationError::SameId);
+            return Err(ReplicationError::SameClusterId);
         }
         let source = Role::Following {
             of: source_id,
@@ -217,7 +220,8 @@ impl<'a> Replicator<'a> {
             .await
     }
 
-    /// Whether the source has had the same `revision` as this cluster.
+    /// Checks whether the source made the same write at `revision` as this cluster, by comparing
+    /// the timestamps that both have recorded for it.
     fn compare_revision(
         &self,
         changes: &Changes,
@@ -228,17 +232,18 @@ impl<'a> Replicator<'a> {
         }
 
         let limit = 1;
-        let local = self
+        let local_authors = self
             .leader
             .node
             .store()
             .authors(revision..=revision, limit)?;
-        // A source that is behind gives the time of its own last revision.
+        // `from_ms` is the time of `from.revision`, which is an earlier one if the source is
+        // behind.
         let remote_ms = changes
             .from_ms
             .filter(|_| changes.from.revision == revision);
         Ok(Evidence::from_timestamps(
-            local.first().map(|local| local.unix_ms),
+            local_authors.first().map(|author| author.unix_ms),
             remote_ms,
         ))
     }
@@ -248,9 +253,10 @@ impl<'a> Replicator<'a> {
     /// only be behind.
     fn has_lost_revision(&self, changes: &Changes, revision: i64) -> bool {
         test_only_bug!("source-rollback-forgotten" => return false);
+        let is_source_primary = changes.source.is_none();
         matches!(self.upstream, Upstream::Cluster(..))
             && self.leader.node.role().remote_cluster_id() == Some(changes.cluster_id)
-            && changes.source.is_none()
+            && is_source_primary
             && changes.newest < revision
     }
 
@@ -266,9 +272,10 @@ impl<'a> Replicator<'a> {
             return Ok(());
         };
 
-        let (history, source) = client.standby_and_history().await?;
-        let has_lost_revision = source.source.is_none()
-            && source.revision < revision
+        let (history, source_status) = client.standby_and_history().await?;
+        let is_source_primary = source_status.source.is_none();
+        let has_lost_revision = is_source_primary
+            && source_status.revision < revision
             && self.upstream.cluster_id().await? == expected.cluster_id;
         let evidence = if has_lost_revision {
             Evidence::Contradicts
@@ -310,27 +317,25 @@ impl<'a> Replicator<'a> {
     ) -> Result<(), ReplicationError> {
         let StandbyLeader { node, term, .. } = self.leader;
         let current_config = node.cluster_config();
-        let shared_id = match (remote, &current_config.history) {
+        let shared_lineage_id = match (remote, &current_config.history) {
             (Some(remote), Some(local)) if remote.id == local.id => Some(local.id),
             _ => None,
         };
-        let disputed = match evidence {
-            Evidence::Contradicts => shared_id.or(current_config.disputed),
+        let disputed_lineage_id = match evidence {
+            Evidence::Contradicts => shared_lineage_id.or(current_config.disputed),
             Evidence::Confirms => None,
             Evidence::Inconclusive => current_config.disputed,
         };
 
-        if disputed != current_config.disputed {
-            let no_command = None;
-            let amendment = current_config.prepare_amendment(no_command, |cluster_config| {
-                cluster_config.disputed = disputed
-            });
+        if disputed_lineage_id != current_config.disputed {
+            let amendment = current_config
+                .prepare_amendment(|cluster_config| cluster_config.disputed = disputed_lineage_id);
             node.propose_and_wait_in_term(term, &LogCommand::Amend(amendment))
                 .await?;
         }
 
         if self.is_disputed(remote) {
-            Err(ReplicationError::OtherHistory)
+            Err(ReplicationError::SourceHasOtherHistory)
         } else {
             Ok(())
         }
@@ -344,19 +349,20 @@ impl<'a> Replicator<'a> {
         remote: Option<&Lineage>,
         evidence: Evidence,
     ) -> Result<(), ReplicationError> {
-        // Without lineages or timestamps to compare, contiguous revisions are accepted as evidence.
+        // Without lineages or timestamps to compare, it is enough that the revisions are
+        // contiguous.
         let is_unverifiable =
             evidence == Evidence::Inconclusive && expected.lineage.zip(remote).is_none();
         if changes.cluster_id != expected.cluster_id
             || !(is_unverifiable || is_same_history(expected.lineage, remote, evidence))
         {
-            return Err(ReplicationError::OtherHistory);
+            return Err(ReplicationError::SourceHasOtherHistory);
         }
         if changes.from.revision != self.leader.node.store().revision() {
             return Err(ReplicationError::SourceBehind(changes.newest));
         }
         if is_from_standby_of(changes, self.local_id()) && self.is_empty() {
-            Err(ReplicationError::BothEmpty)
+            Err(ReplicationError::BothClustersEmpty)
         } else {
             Ok(())
         }
@@ -384,17 +390,15 @@ impl<'a> Replicator<'a> {
 
         // `has_followed` distinguishes a standby from the target of `migrate`, so it is stored even
         // if the lineage is unchanged.
+        let must_set_has_followed =
+            current_config.history.is_some() && !current_config.has_followed;
         if let Role::Fenced { by, .. } = role {
-            node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
+            node.apply_standby_change(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
                 .await?;
-        } else if (newer_lineage.is_some()
-            || (current_config.history.is_some() && !current_config.has_followed))
-            && node.can_amend_config()
-        {
-            let no_command = None;
+        } else if (newer_lineage.is_some() || must_set_has_followed) && node.can_amend_config() {
             node.propose_and_wait_in_term(
                 term,
-                &LogCommand::Amend(current_config.prepare_amendment(no_command, adopt)),
+                &LogCommand::Amend(current_config.prepare_amendment(adopt)),
             )
             .await?;
         }
@@ -413,32 +417,34 @@ impl<'a> Replicator<'a> {
             return Ok(());
         }
 
-        // Most changes concern neither leases nor users, of which there can be many.
+        // Read the local leases and users only if the changes refer to them, because there can be
+        // many.
         let needs_metadata = !changes.metadata.is_empty()
             || changes
                 .records
                 .iter()
                 .any(|(_, record)| matches!(record, Record::Put(kv) if kv.lease != 0));
-        let (local_metadata, secret) = store.with_state(|state| {
+        let (local_metadata, token_secret) = store.with_state(|state| {
             (
                 needs_metadata.then(|| SharedMetadata::of(state.metadata())),
                 seed::token_secret_or_random(state),
             )
         });
         let (copied, authors) = changes
-            .into_copy(local_metadata.unwrap_or_default(), secret)
-            .map_err(|_| ReplicationError::Unreadable)?;
+            .into_copy(local_metadata.unwrap_or_default(), token_secret)
+            .map_err(|_| ReplicationError::UnreadableChanges)?;
 
         // Store the source's log position only if there is data to copy: it does not matter if the
         // source loses entries without data, such as those of an election. The exception is a
         // standby that was upgraded, which has data but no stored position yet.
         let has_data =
             !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
-        if has_data
-            || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_empty())
-        {
-            self.leader.store_position(source).await?;
+        let lacks_stored_position =
+            || self.leader.node.cluster_config().copied_position.is_none() && !self.is_empty();
+        if has_data || lacks_stored_position() {
+            self.leader.store_source_position(source).await?;
         }
+        // The stream has every revision, so none of them counts as compacted.
         let compacted_revision = 0;
         self.leader
             .apply_copy(copied, &authors, compacted_revision)
@@ -456,16 +462,16 @@ impl<'a> Replicator<'a> {
             && are_lineages_different(expected.lineage, cursor.lineage.as_ref());
         test_only_bug!("compacted-counts-as-same-history" => let is_other_lineage = false);
         if is_other_lineage || self.is_disputed(cursor.lineage.as_ref()) {
-            return Err(ReplicationError::OtherHistory);
+            return Err(ReplicationError::SourceHasOtherHistory);
         }
 
         // Back off after a failure, unless a promotion has been requested. `cutover` is the ID of
         // that promotion, or 0.
-        while Instant::now() < self.next_seed_at
-            && node
-                .store()
+        let has_no_promotion_request = || {
+            node.store()
                 .with_state(|state| state.source().is_some_and(|source| source.cutover == 0))
-        {
+        };
+        while Instant::now() < self.next_seed_at && has_no_promotion_request() {
             sleep(POLL_INTERVAL).await;
         }
 
@@ -475,7 +481,12 @@ impl<'a> Replicator<'a> {
         if self.pending_backup.is_none() {
             self.pending_backup = Some(
                 self.upstream
-                    .fetch_backup(expected, node.store().revision(), self.dir, self.transfer)
+                    .fetch_backup(
+                        expected,
+                        node.store().revision(),
+                        self.download_dir,
+                        self.transfer,
+                    )
                     .await?,
             );
         }
@@ -508,18 +519,19 @@ impl<'a> Replicator<'a> {
         self.transfer.record_progress(1);
 
         let local_revision = node.store().revision();
+        // The revision that this cluster has, or would have had once it finished seeding.
         let target_revision = match node.role() {
             Role::Seeding {
-                backup_revision: target_revision,
-                ..
-            } => target_revision,
+                backup_revision, ..
+            } => backup_revision,
             _ => local_revision,
         };
         let evidence = block_in_place(|| seed::compare_with_backup(node, database, &summary))?;
         // A source in a later epoch was promoted by force, and may lack writes that this cluster
         // has.
-        let has_same_history = Epoch::from_revision(summary.revision)
-            <= Epoch::from_revision(target_revision)
+        let is_later_epoch =
+            Epoch::from_revision(summary.revision) > Epoch::from_revision(target_revision);
+        let has_same_history = !is_later_epoch
             && !are_lineages_different(expected.lineage, lineage.as_ref())
             && is_same_history(expected.lineage, lineage.as_ref(), evidence);
         test_only_bug!("compacted-counts-as-same-history" => let has_same_history = true);
@@ -532,14 +544,14 @@ impl<'a> Replicator<'a> {
         if self.is_disputed(lineage.as_ref())
             || (local_revision > State::FIRST_REVISION && !has_same_history)
         {
-            return Err(ReplicationError::OtherHistory);
+            return Err(ReplicationError::SourceHasOtherHistory);
         }
         if summary.revision <= local_revision || !summary.has_hash {
-            return Err(ReplicationError::BadBackup);
+            return Err(ReplicationError::UnusableBackup);
         }
 
         self.adopt_lineage(node.role(), lineage.as_ref()).await?;
-        self.leader.store_position(source.as_ref()).await?;
+        self.leader.store_source_position(source.as_ref()).await?;
         seed::copy_backup(
             self.leader,
             expected.cluster_id,
@@ -573,7 +585,7 @@ impl<'a> Replicator<'a> {
 
     /// On a primary, makes sure that the other cluster does not accept writes as well.
     pub(super) async fn prevent_split_brain(&mut self) -> Result<(), ReplicationError> {
-        // A former primary can return at any time, and be fenced at any time.
+        // Reset the replication state, which would be outdated if this primary is fenced later.
         self.cursor = StreamCursor::default();
         self.pending_backup = None;
 
@@ -601,6 +613,7 @@ impl<'a> Replicator<'a> {
 /// that: a source that was restored from an older backup has them too, and the keys that it has
 /// lost look like compacted deletions.
 fn are_lineages_different(local: Option<&Lineage>, remote: Option<&Lineage>) -> bool {
+    // `since` is the revision at which the lineage got its ID.
     local
         .zip(remote)
         .is_some_and(|(local, remote)| (local.id, local.since) != (remote.id, remote.since))
@@ -624,18 +637,19 @@ fn is_same_history(local: Option<&Lineage>, remote: Option<&Lineage>, evidence: 
 
 /// Whether changes may lead to an older state than this cluster has, and must wait for later ones.
 ///
-/// Leases, users and roles have no revision that would tell. An archive repeats all their changes
-/// since the last revision, and the successor of a fenced primary lacks the last ones until it is
-/// promoted. It would then copy their loss from here.
+/// Changes of leases, users and roles create no revision, so their age is unknown. They can be old
+/// in two cases. An archive replays all of them since its last revision. And the successor of a
+/// fenced primary lacks the latest ones until it is promoted: if the fenced cluster adopted that
+/// older state, the successor would copy it back, and the changes would be lost.
 fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
     test_only_bug!("fenced-primary-copies-from-successor" => let has_taken_over = true);
+    let awaits_takeover = matches!(role, Role::Fenced { .. }) && !has_taken_over;
     let has_no_new_revision =
         Some(changes.cluster_id) == role.remote_cluster_id() && changes.to.revision <= revision;
-    has_no_new_revision
-        && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
+    has_no_new_revision && (!changes.are_current() || awaits_takeover)
 }
 
-/// Whether changes come from a cluster that has been the primary since this one was.
+/// Whether the changes come from a cluster that became the primary after this one.
 fn has_taken_over(
     changes: &Changes,
     local_id: u64,
@@ -643,10 +657,10 @@ fn has_taken_over(
     remote: Option<&Lineage>,
 ) -> bool {
     // An archive may still end with what the other cluster wrote in an earlier primary term.
-    let is_later = local.zip(remote).is_none_or(|(local, remote)| {
+    let is_later_primary_term = local.zip(remote).is_none_or(|(local, remote)| {
         local.id != remote.id || remote.promotions > local.promotions
     });
-    is_later && !is_from_standby_of(changes, local_id)
+    is_later_primary_term && !is_from_standby_of(changes, local_id)
 }
 
 /// Whether the changes come from a standby of this cluster.
@@ -668,9 +682,9 @@ fn stale_reason(cursor: &StreamCursor, local_id: u64) -> Option<String> {
         }
         // The source is a standby itself, and relays the changes of its successor.
         (Some(Role::Succeeded { .. } | Role::Following { .. }), _) => return None,
-        (_, Some(number)) => {
+        (_, Some(timeline)) => {
             format!(
-                "another cluster writes timeline {number} of the archive in place of its source"
+                "another cluster writes timeline {timeline} of the archive in place of its source"
             )
         }
         _ => return None,

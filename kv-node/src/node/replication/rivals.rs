@@ -1,7 +1,7 @@
 //! Decides which cluster stops when a primary finds another primary at its `--standby-of` URLs.
 //!
-//! Only a successor may stop a cluster. The flag outlives a failover, so its URLs may belong to an
-//! unrelated cluster by now.
+//! A cluster may be stopped only by its successor, because `--standby-of` stays set after a
+//! failover, and its URLs may belong to an unrelated cluster by now.
 //!
 //! A primary is a cluster that accepts writes, and fencing it stops them. A fence with
 //! `Source::diverged` also names the successor, and marks the fenced cluster as unable to follow
@@ -81,7 +81,8 @@ async fn fetch_remote_primary(
     copied_position: Option<CopiedPosition>,
 ) -> Result<Option<Primary>, ReplicationError> {
     match client.standby_and_history().await {
-        // An empty cluster is no rival, because it may be about to become the standby.
+        // Only a primary (it has no source) with data counts. An empty cluster may be about to
+        // become the standby.
         Ok((history, status))
             if status.source.is_none() && status.revision > State::FIRST_REVISION =>
         {
@@ -110,20 +111,22 @@ impl Primary {
             return false;
         };
 
-        let by_force = self.epoch > other.epoch && lineage.replaces(other_lineage);
-        // A cluster forgets that it has handed over if its disks are rolled back.
-        let by_handover = self.epoch == other.epoch
+        let took_over_by_force = self.epoch > other.epoch && lineage.replaces(other_lineage);
+        // This cluster has seen more planned promotions of the same lineage (`since` is the
+        // revision at which it got its ID). The other one forgets its handover if its disks are
+        // rolled back.
+        let took_over_by_handover = self.epoch == other.epoch
             && (lineage.id, lineage.since) == (other_lineage.id, other_lineage.since)
             && lineage.promotions > other_lineage.promotions;
-        // A rolled-back primary begins a new lineage if its archive shows the rollback, but not the
-        // takeover.
-        let has_new_lineage =
+        // A rolled-back former primary begins a new lineage if its archive shows the rollback, but
+        // not the takeover.
+        let is_other_rolled_back_former_primary =
             other.is_rolled_back && self.epoch >= other.epoch && lineage.id != other_lineage.id;
-        by_force || by_handover || has_new_lineage
+        took_over_by_force || took_over_by_handover || is_other_rolled_back_former_primary
     }
 
     /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the
-    /// epoch.
+    /// epoch. Such a cluster has no lineage, or got one only when it already had copied data.
     fn may_be_legacy_successor_of(&self, other: &Primary) -> bool {
         self.epoch > other.epoch
             && self
@@ -133,19 +136,22 @@ impl Primary {
     }
 
     /// Whether the other cluster is the former primary although its lineage does not show that, as
-    /// after a start with empty disks. `replaced_cluster` is `None` after a promotion by release
-    /// 0.1.4 or earlier.
+    /// after a start with empty disks. `replaced_cluster` is the ID that this cluster recorded at
+    /// its forced promotion; `None` if release 0.1.4 or earlier made it.
     fn has_replaced_by_force(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
         let last_fork = self
             .lineage
             .as_ref()
             .and_then(|lineage| lineage.ancestors.first());
-        last_fork.is_some_and(|fork| fork.is_forced)
+        let was_promoted_by_force = last_fork.is_some_and(|fork| fork.is_forced);
+        let has_other_never_forked = other
+            .lineage
+            .as_ref()
+            .is_none_or(|other_lineage| other_lineage.ancestors.is_empty());
+
+        was_promoted_by_force
             && self.epoch > other.epoch
-            && other
-                .lineage
-                .as_ref()
-                .is_none_or(|other_lineage| other_lineage.ancestors.is_empty())
+            && has_other_never_forked
             && replaced_cluster.is_none_or(|id| id == other.cluster_id)
     }
 }

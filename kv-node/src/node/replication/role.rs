@@ -2,8 +2,7 @@
 //!
 //! A `Source` is the cluster that this one replicates; a primary has none. A former primary is
 //! *fenced*: it rejects writes, and its source is its successor. It has *diverged* if it was
-//! replaced by force, and so may have writes that the successor lacks. `has_upstream` means that
-//! the node was started with `--standby-of`.
+//! replaced by force, and so may have writes that the successor lacks.
 
 use kv_core::{
     Source,
@@ -50,18 +49,18 @@ impl Node {
     /// Whether this cluster was the primary, and does not follow its successor. Its watches would
     /// never see another write.
     pub(crate) fn is_retired(&self) -> bool {
-        self.is_retired_with(*self.inner.source.borrow())
+        self.is_retired_given_source(*self.inner.source.borrow())
     }
 
     /// Resolves once [`Node::is_retired`].
     pub(crate) async fn wait_until_retired(&self) {
-        self.wait_for_source(|source| self.is_retired_with(source))
+        self.wait_for_source(|source| self.is_retired_given_source(source))
             .await;
     }
 
-    /// `is_retired` for a given source. A former primary cannot follow before its successor has
-    /// taken over, or after it has diverged.
-    fn is_retired_with(&self, source: Option<Source>) -> bool {
+    /// A former primary cannot follow before its successor has taken over, or after it has
+    /// diverged.
+    fn is_retired_given_source(&self, source: Option<Source>) -> bool {
         let cannot_follow =
             source.is_some_and(|source| source.awaits_successor() || source.has_diverged());
         is_fenced(source) && (!self.inner.has_upstream || cannot_follow)

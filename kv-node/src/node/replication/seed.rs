@@ -1,13 +1,13 @@
 //! Copies a full backup into a standby: at its start, or after the source has compacted changes
 //! that it had not copied yet.
 //!
-//! Records that the standby has are skipped, as with `migrate`. A deletion that was compacted has
-//! left no record, so the standby deletes those of its keys that the backup does not know. It is
-//! safe to interrupt this, and to continue with a later backup.
+//! Records that the standby already has are skipped. A deletion that was compacted has left no
+//! record, so the standby deletes those of its keys that are not in the backup. It is safe to
+//! interrupt the copy, and to continue with a later backup.
 //!
-//! A standby that had a complete state keeps it until the last entry: it compacts nothing, and
-//! changes no user. So if the source is lost meanwhile, a forced promotion can go back to that
-//! state, see `takeover`.
+//! A standby that had a complete state keeps it until the last log entry of the copy: it compacts
+//! nothing, and changes no user. If the source is lost meanwhile, a forced promotion can therefore
+//! revert to that state.
 //!
 //! A standby is a cluster that replicates another one, its source. It is seeding during this copy,
 //! and its fallback is the revision of the state that it keeps. A revision's author is the client
@@ -33,7 +33,7 @@ const KEYS_PER_SLICE: usize = 1024;
 /// Records that are read at a time, between which other tasks run.
 const RECORDS_PER_BATCH: usize = 1024;
 
-/// The secret for tokens that the standby has, or a new one.
+/// The standby's secret for signing auth tokens, or a new one if it has none.
 pub(super) fn token_secret_or_random(state: &State) -> Secret {
     state
         .auth()
@@ -56,39 +56,47 @@ pub(super) fn compare_with_backup(
     }
 
     // The keys whose latest record so far is not what the standby has.
-    let mut differing = HashSet::new();
-    let mut has_match = false;
+    let mut differing_keys = HashSet::new();
+    let mut has_matching_put = false;
     for record in backup.records() {
         let (record_revision, record) = record?;
         if record_revision.main > local_revision {
             break;
         }
 
-        let key = digest(record.key());
+        let key = key_digest(record.key());
         let is_same = matches_latest_record(node, record_revision, &record)?;
-        has_match |= is_same && matches!(record, Record::Put(_));
+        has_matching_put |= is_same && matches!(record, Record::Put(_));
         if is_same {
-            differing.remove(&key);
+            differing_keys.remove(&key);
         } else {
-            differing.insert(key);
+            differing_keys.insert(key);
         }
+    }
+
+    if !differing_keys.is_empty() {
+        return Ok(Evidence::Contradicts);
     }
 
     // If the source has compacted revisions that the standby lacks, they may have deleted keys
     // without leaving a record. Keys that are missing from the backup then prove nothing.
-    let has_lost_deletions = local_revision + 1 < summary.compacted;
-    let differs = !differing.is_empty()
-        || (!has_lost_deletions
-            && !keys_missing_from_backup(node, backup, summary.compacted.max(local_revision))?
-                .is_empty());
-    Ok(match (differs, has_match) {
-        (true, _) => Evidence::Contradicts,
-        (false, true) => Evidence::Confirms,
-        (false, false) => Evidence::Inconclusive,
+    let may_lack_deletions = local_revision + 1 < summary.compacted;
+    if !may_lack_deletions {
+        let last_revision = summary.compacted.max(local_revision);
+        if !keys_missing_from_backup(node, backup, last_revision)?.is_empty() {
+            return Ok(Evidence::Contradicts);
+        }
+    }
+
+    Ok(if has_matching_put {
+        Evidence::Confirms
+    } else {
+        Evidence::Inconclusive
     })
 }
 
-/// Whether a record is the last that the standby has of its key.
+/// Whether a record matches the standby's current state of its key. A deletion matches if the key
+/// does not exist.
 fn matches_latest_record(
     node: &Node,
     record_revision: Revision,
@@ -96,9 +104,8 @@ fn matches_latest_record(
 ) -> Result<bool, ReplicationError> {
     let store = node.store();
     let Record::Put(backup_kv) = record else {
-        return Ok(store
-            .with_state(|state| state.created(record.key()))
-            .is_none());
+        let create_revision = store.with_state(|state| state.created(record.key()));
+        return Ok(create_revision.is_none());
     };
 
     let request = kv_core::Range {
@@ -140,7 +147,7 @@ async fn begin_seeding(
     match fallback {
         None if node.cluster_config().fallback.is_none() => leader.apply_change(seeding).await?,
         _ => {
-            node.change_role(leader.term, seeding, |cluster_config| {
+            node.apply_standby_change(leader.term, seeding, |cluster_config| {
                 cluster_config.fallback = fallback
             })
             .await?
@@ -189,11 +196,14 @@ pub(super) async fn copy_backup(
     } else {
         Vec::new()
     };
-    let records = backup
-        .records()
-        .filter(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main <= local_revision));
+    // Skip the records that the standby has, but keep errors.
+    let records = backup.records().filter(|record| match record {
+        Ok((record_revision, _)) => record_revision.main > local_revision,
+        Err(_) => true,
+    });
     let mut records = interleave_deletions(records, stale_keys, local_revision + 1..compacted);
-    // Each part has whole revisions. `add` returns one when it is full.
+    // `Parts` groups the records into batches of whole revisions. `add` returns a full batch when
+    // it gets the first record of the next revision.
     let mut parts = Parts::default();
     let mut authors = backup
         .authors()
@@ -217,15 +227,16 @@ pub(super) async fn copy_backup(
             let Some(records) = parts.add(record_revision, record) else {
                 continue;
             };
-            let authors = take_authors(&mut authors, local_revision, record_revision.main - 1);
+            let part_revision = record_revision.main - 1;
+            let authors = take_authors(&mut authors, local_revision, part_revision);
             let part = Copied {
                 records,
-                revision: record_revision.main - 1,
+                revision: part_revision,
                 // A compaction would discard the fallback, and 0 compacts nothing.
                 compacted: if has_fallback {
                     0
                 } else {
-                    compacted.min(record_revision.main - 1)
+                    compacted.min(part_revision)
                 },
                 ..Copied::default()
             };
@@ -263,37 +274,40 @@ fn take_authors(
 }
 
 /// A short hash that stands for a key, so that sets of keys need little memory.
-fn digest(key: &[u8]) -> [u8; 16] {
+fn key_digest(key: &[u8]) -> [u8; 16] {
     *blake3::hash(key)
         .as_bytes()
         .first_chunk()
         .expect("a hash has 32 bytes")
 }
 
-/// The keys of the standby of which a backup has no record up to a revision.
+/// The standby's keys for which the backup has no record up to `last_revision`.
 fn keys_missing_from_backup(
     node: &Node,
     backup: &Database<File>,
     last_revision: i64,
 ) -> Result<Vec<Bytes>, BackupError> {
-    if node.store().keys() == 0 {
+    let key_count = node.store().keys();
+    if key_count == 0 {
         return Ok(Vec::new());
     }
 
     let mut backup_keys = HashSet::new();
-    for record in backup
-        .records()
-        .take_while(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main > last_revision))
-    {
-        backup_keys.insert(digest(record?.1.key()));
+    for record in backup.records() {
+        let (record_revision, record) = record?;
+        if record_revision.main > last_revision {
+            break;
+        }
+        backup_keys.insert(key_digest(record.key()));
     }
 
     let mut stale_keys = Vec::new();
-    let mut next = Some(Bytes::new());
-    while let Some(from) = next {
-        next = node.store().with_state(|state| {
-            state.visit_sizes(&from, KEYS_PER_SLICE, |key, _| {
-                if !backup_keys.contains(&digest(key)) {
+    // `visit_sizes` visits a limited number of keys, and returns the key at which to continue.
+    let mut next_key = Some(Bytes::new());
+    while let Some(from) = next_key {
+        next_key = node.store().with_state(|state| {
+            state.visit_sizes(&from, KEYS_PER_SLICE, |key, _size| {
+                if !backup_keys.contains(&key_digest(key)) {
                     stale_keys.push(Bytes::copy_from_slice(key));
                 }
             })
@@ -309,25 +323,33 @@ fn interleave_deletions(
     keys: Vec<Bytes>,
     revisions: Range<i64>,
 ) -> impl Iterator<Item = Result<(Revision, Record), BackupError>> {
+    // Use no more revisions than there are keys, and at least one.
     let revision_count = revisions.clone().take(keys.len()).count().max(1);
     let keys_per_revision = keys.len().div_ceil(revision_count);
     let deletion_revisions =
         revisions.flat_map(move |main| std::iter::repeat_n(main, keys_per_revision));
     let mut records = records.peekable();
     let mut deletions = keys.into_iter().zip(deletion_revisions).peekable();
-    let mut last = Revision { main: 0, sub: 0 };
+    let mut previous_revision = Revision { main: 0, sub: 0 };
 
     // Merge both by revision. Within a revision, the deletions follow the records.
     std::iter::from_fn(move || {
         let next_deletion_revision = deletions.peek().map_or(i64::MAX, |(_, main)| *main);
-        let earlier = records.next_if(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main > next_deletion_revision));
-        let next = earlier.or_else(|| {
+        let earlier_record = records.next_if(|record| match record {
+            Ok((record_revision, _)) => record_revision.main <= next_deletion_revision,
+            Err(_) => true,
+        });
+        let next = earlier_record.or_else(|| {
             let (key, main) = deletions.next()?;
-            let sub = if last.main == main { last.sub + 1 } else { 0 };
+            let sub = if previous_revision.main == main {
+                previous_revision.sub + 1
+            } else {
+                0
+            };
             Some(Ok((Revision { main, sub }, Record::Delete { key })))
         })?;
         if let Ok((revision, _)) = &next {
-            last = *revision;
+            previous_revision = *revision;
         }
         Some(next)
     })
@@ -343,22 +365,27 @@ mod tests {
         #[test]
         fn deletions_are_spread_between_the_records(
             record_revisions in prop::collection::btree_set((10..30_i64, 0..3_i64), 0..30),
-            keys in 0..50_usize,
-            revisions in 1..15_usize,
+            key_count in 0..50_usize,
+            revision_count in 1..15_usize,
         ) {
+            // The backup's records have the key "kept", and the added deletions the key "stale".
             let record = |(main, sub)| Ok((Revision { main, sub }, Record::Delete { key: "kept".into() }));
             let records = record_revisions.iter().copied().map(record);
-            let window = 10..10 + revisions as i64;
+            let deletion_range = 10..10 + revision_count as i64;
 
-            let all = interleave_deletions(records, vec!["stale".into(); keys], window.clone());
-            let all: Vec<_> = all.map(Result::unwrap).collect();
+            let merged = interleave_deletions(records, vec!["stale".into(); key_count], deletion_range.clone());
+            let merged: Vec<_> = merged.map(Result::unwrap).collect();
 
-            prop_assert!(all.is_sorted_by(|a, b| a.0 < b.0));
-            let (stale_keys, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, record)| record.key() == "stale");
-            prop_assert!(kept.iter().map(|(record_revision, _)| (record_revision.main, record_revision.sub)).eq(record_revisions));
-            prop_assert_eq!(stale_keys.len(), keys);
-            for group in stale_keys.chunk_by(|a, b| a.0.main == b.0.main) {
-                prop_assert!(window.contains(&group[0].0.main) && group.len() <= keys.div_ceil(revisions));
+            // Revisions increase strictly, and no record or deletion is lost.
+            prop_assert!(merged.is_sorted_by(|(a, _), (b, _)| a < b));
+            let (deletions, backup_records): (Vec<_>, Vec<_>) = merged.into_iter().partition(|(_, record)| record.key() == "stale");
+            prop_assert!(backup_records.iter().map(|(record_revision, _)| (record_revision.main, record_revision.sub)).eq(record_revisions));
+            prop_assert_eq!(deletions.len(), key_count);
+
+            // The deletions stay within their range, and are spread evenly.
+            for group in deletions.chunk_by(|(a, _), (b, _)| a.main == b.main) {
+                let (revision, _) = &group[0];
+                prop_assert!(deletion_range.contains(&revision.main) && group.len() <= key_count.div_ceil(revision_count));
             }
         }
     }

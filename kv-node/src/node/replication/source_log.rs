@@ -9,7 +9,7 @@
 //! releases up to 0.1.4.
 //!
 //! A lineage is one continuous sequence of revisions, with a random ID. A standby shares it with
-//! its source. An incarnation is a random number that tells one cluster's Raft log from another's.
+//! its source. An incarnation is a random number that identifies the Raft log of one cluster.
 //! Both are in the replicated cluster configuration, which log entries called amendments change.
 //! Its field `disputed` names a lineage in which the standby and its source have different writes.
 
@@ -45,6 +45,7 @@ struct SourceLog {
 
 impl SourceLog {
     fn new(incarnation: u64, log: &LogTerms, from_index: u64) -> SourceLog {
+        // Start at the term that contains `from_index`.
         let first = log
             .terms
             .iter()
@@ -86,7 +87,7 @@ impl SourceHistory {
 
     pub(super) fn parse(header: Option<&[u8]>) -> Result<Option<SourceHistory>, ReplicationError> {
         let parsed = header.map(serde_json::from_slice).transpose();
-        parsed.map_err(|_| ReplicationError::Unreadable)
+        parsed.map_err(|_| ReplicationError::UnreadableChanges)
     }
 
     /// The source's last applied entry; `None` if the source describes no log.
@@ -146,8 +147,7 @@ impl StandbyLeader<'_> {
         };
 
         if is_lost != was_lost {
-            let attached_command = None;
-            let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
+            let amendment = current_config.prepare_amendment(|cluster_config| {
                 cluster_config.copied_position = Some(CopiedPosition {
                     is_lost,
                     ..position
@@ -163,7 +163,7 @@ impl StandbyLeader<'_> {
         }
 
         if is_lost {
-            Err(ReplicationError::OtherHistory)
+            Err(ReplicationError::SourceHasOtherHistory)
         } else {
             Ok(())
         }
@@ -171,7 +171,7 @@ impl StandbyLeader<'_> {
 
     /// Stores the position of a source that has passed [`StandbyLeader::check_source_log`]. Call it
     /// before the copy, so that no crash leaves data beyond the stored position.
-    pub(super) async fn store_position(
+    pub(super) async fn store_source_position(
         self,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
@@ -184,10 +184,8 @@ impl StandbyLeader<'_> {
             return Ok(());
         }
 
-        let attached_command = None;
-        let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
-            cluster_config.copied_position = position
-        });
+        let amendment = current_config
+            .prepare_amendment(|cluster_config| cluster_config.copied_position = position);
         Ok(self
             .node
             .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))
@@ -199,6 +197,10 @@ impl StandbyLeader<'_> {
 mod tests {
     use super::*;
 
+    const INCARNATION: u64 = 7;
+    const OTHER_INCARNATION: u64 = 8;
+
+    /// A source whose log ends at index 30. Each term is `(number, first index, ID)`.
     fn source(incarnation: u64, terms: &[(u64, u64, Option<u64>)]) -> SourceHistory {
         let lineage_id = u64::MAX;
         let revision = 9;
@@ -216,16 +218,27 @@ mod tests {
 
     #[test]
     fn only_another_entry_in_the_same_cluster_is_a_rollback() {
-        let first = (1, 1, Some(11));
-        let position = source(7, &[first]).position().unwrap();
+        let first_term = (1, 1, Some(11));
+        let position = source(INCARNATION, &[first_term]).position().unwrap();
 
         for (incarnation, terms, expected) in [
-            (7, vec![first], Evidence::Confirms),
-            (7, vec![first, (2, 30, Some(22))], Evidence::Contradicts),
-            (7, vec![(1, 1, Some(12))], Evidence::Contradicts),
-            (8, vec![(1, 1, Some(12))], Evidence::Inconclusive),
-            (7, vec![(1, 1, None)], Evidence::Inconclusive),
-            (7, vec![], Evidence::Inconclusive),
+            (INCARNATION, vec![first_term], Evidence::Confirms),
+            // Entry 30 belongs to another term now.
+            (
+                INCARNATION,
+                vec![first_term, (2, 30, Some(22))],
+                Evidence::Contradicts,
+            ),
+            // Term 1 has another ID, so it was repeated after a rollback.
+            (INCARNATION, vec![(1, 1, Some(12))], Evidence::Contradicts),
+            // Another cluster's log, a term without an ID, and unknown terms prove nothing.
+            (
+                OTHER_INCARNATION,
+                vec![(1, 1, Some(12))],
+                Evidence::Inconclusive,
+            ),
+            (INCARNATION, vec![(1, 1, None)], Evidence::Inconclusive),
+            (INCARNATION, vec![], Evidence::Inconclusive),
         ] {
             assert_eq!(
                 source(incarnation, &terms).compare_position(position),
@@ -237,15 +250,16 @@ mod tests {
 
     #[test]
     fn a_later_promotion_makes_the_position_obsolete() {
-        let position = source(7, &[(1, 1, Some(11))]).position().unwrap();
-        let mut promoted = source(7, &[(1, 1, Some(12))]);
+        let position = source(INCARNATION, &[(1, 1, Some(11))]).position().unwrap();
+        let mut promoted = source(INCARNATION, &[(1, 1, Some(12))]);
+        // The source has handed over to another cluster, and has taken over again.
         promoted.lineage.promotions += 2;
         assert_eq!(promoted.compare_position(position), Evidence::Inconclusive);
     }
 
     #[test]
     fn release_0_1_4_and_this_one_read_each_others_headers() {
-        let current = source(7, &[(1, 1, Some(11))]);
+        let current = source(INCARNATION, &[(1, 1, Some(11))]);
         let header = serde_json::to_vec(&current).unwrap();
         assert_eq!(
             serde_json::from_slice::<Lineage>(&header).unwrap(),

@@ -21,11 +21,14 @@ use crate::runtime::blocking::block_in_place;
 const PAGE_KEYS: i64 = 256;
 /// In a range request: the latest revision.
 const CURRENT_REVISION: i64 = 0;
+const LOWEST_KEY: &[u8] = &[0];
+/// As the end of a range: all keys from its start on.
+const NO_UPPER_BOUND: &[u8] = &[0];
 
 impl StandbyLeader<'_> {
-    /// Waits for a copy that was cancelled and is still on its way through the log. Returns the ID
-    /// of the promotion.
-    async fn wait_for_pending_copies(self) -> Result<u64, ReplicationError> {
+    /// Records in the log that the promotion has begun, and returns its ID. This also waits for any
+    /// copy that was cancelled but is still on its way through the log.
+    async fn begin_promotion(self) -> Result<u64, ReplicationError> {
         let source = self
             .node
             .store()
@@ -33,19 +36,18 @@ impl StandbyLeader<'_> {
         let id = Promotion::from_source(source)
             .unwrap_or(Promotion::Forced)
             .id();
-        // `Cutover` marks the promotion as begun, and is applied after all earlier entries.
         self.apply_change(StandbyChange::Cutover { id }).await?;
         Ok(id)
     }
 
     /// Continues the history of the primary, which has stopped.
     pub(super) async fn promote(self) -> Result<(), ReplicationError> {
-        let id = self.wait_for_pending_copies().await?;
+        let id = self.begin_promotion().await?;
         let revision = self.node.store().revision();
 
         let change = StandbyChange::Promote { id, revision };
         self.node
-            .change_role(self.term, change, |cluster_config| {
+            .apply_standby_change(self.term, change, |cluster_config| {
                 if let Some(lineage) = &mut cluster_config.history {
                     lineage.promotions += 1;
                 }
@@ -58,7 +60,7 @@ impl StandbyLeader<'_> {
 
     /// Begins a new history in a later epoch.
     pub(super) async fn force_promotion(self) -> Result<(), ReplicationError> {
-        self.wait_for_pending_copies().await?;
+        self.begin_promotion().await?;
         let role = self.node.role();
         let revision = self.node.store().revision();
         // A seeding standby has copied only part of a full backup. The fallback is the revision of
@@ -76,10 +78,11 @@ impl StandbyLeader<'_> {
         } else {
             1
         };
-        let epoch = Epoch::from_revision(revision).0 + epoch_step;
-        let mut epoch_jump = Copied::era(epoch);
+        let Epoch(current_epoch) = Epoch::from_revision(revision);
+        // An empty copy that advances to the start of the new epoch, and compacts the history.
+        let mut epoch_jump = Copied::era(current_epoch + epoch_step);
         if fallback.is_some() {
-            // The history is still needed to revert to the fallback.
+            // Compact nothing, because the history is still needed to revert to the fallback.
             epoch_jump.compacted = 0;
         }
 
@@ -87,7 +90,7 @@ impl StandbyLeader<'_> {
         let is_forced = true;
         let change = StandbyChange::Copy(epoch_jump);
         self.node
-            .change_role(self.term, change, |cluster_config| {
+            .apply_standby_change(self.term, change, |cluster_config| {
                 cluster_config.history = Some(lineage.forked_from(
                     cluster_config.history.as_ref(),
                     fallback.unwrap_or(revision),
@@ -104,7 +107,7 @@ impl StandbyLeader<'_> {
 
     /// Completes a forced promotion. Safe to interrupt and to repeat.
     pub(super) async fn finish_forced_promotion(self) -> Result<(), ReplicationError> {
-        let id = self.wait_for_pending_copies().await?;
+        let id = self.begin_promotion().await?;
         let store = self.node.store();
         let cluster_config = self.node.cluster_config();
 
@@ -134,17 +137,17 @@ impl StandbyLeader<'_> {
         Ok(())
     }
 
-    /// Makes every key what it was at a revision, in new revisions.
+    /// Restores the state that every key had at `revision`, by writing new revisions.
     async fn revert_to_revision(self, revision: i64) -> Result<(), ReplicationError> {
         // Visit the keys that exist now, and then those that existed at `revision`, which may have
         // been deleted since.
         for list_revision in [CURRENT_REVISION, revision] {
-            let mut from = Bytes::from_static(&[0]);
+            let mut from = Bytes::from_static(LOWEST_KEY);
             loop {
                 let RevertPage { records, next_key } =
                     block_in_place(|| self.plan_revert_page(from, list_revision, revision))?;
-                if let Some((last, _)) = records.last() {
-                    let revision = last.main;
+                if let Some((last_revision, _)) = records.last() {
+                    let revision = last_revision.main;
                     let authors = &[];
                     let compacted_revision = 0;
                     self.apply_copy(
@@ -179,7 +182,7 @@ impl StandbyLeader<'_> {
         let store = self.node.store();
         let page = Range {
             key: from,
-            range_end: Bytes::from_static(&[0]),
+            range_end: Bytes::from_static(NO_UPPER_BOUND),
             limit: PAGE_KEYS,
             revision: list_revision,
             keys_only: true,
@@ -200,10 +203,10 @@ impl StandbyLeader<'_> {
 
         let mut records = Vec::new();
         for key in page.kvs.iter().map(|kv| &kv.key) {
-            if store
+            let is_unchanged = store
                 .with_state(|state| state.last_write(key))
-                .is_some_and(|last| last <= target_revision)
-            {
+                .is_some_and(|mod_revision| mod_revision <= target_revision);
+            if is_unchanged {
                 continue;
             }
 
@@ -213,6 +216,7 @@ impl StandbyLeader<'_> {
                 continue;
             }
 
+            // The records of this page get consecutive revisions after the current one.
             let main = store.revision() + 1 + records.len() as i64;
             let record = match target {
                 Some(kv) => Record::Put(KeyValue {
@@ -224,6 +228,7 @@ impl StandbyLeader<'_> {
             records.push((Revision { main, sub: 0 }, record));
         }
 
+        // Appending a zero byte gives the key that sorts directly after the last one.
         let next_key = match page.kvs.last() {
             Some(last) if page.more => Some([&last.key[..], &[0]].concat().into()),
             _ => None,

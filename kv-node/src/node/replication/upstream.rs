@@ -36,12 +36,13 @@ use crate::{node::change_stream::Upstream, runtime::blocking::block_in_place};
 
 /// How often a standby checks whether its source has begun a new timeline. The old timeline would
 /// only appear idle.
-const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
+const TIMELINE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 impl fmt::Display for Upstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Upstream::Cluster(_, endpoints) => {
+                // Passwords in the URLs are masked.
                 f.write_str(&kv_tls::secrets::hide(&endpoints.join(",")))
             }
             Upstream::Archive(archive) => archive.fmt(f),
@@ -76,7 +77,7 @@ impl FetchOutcome {
                 FetchOutcome::Changes(changes)
             }
             (FetchOutcome::UpToDate, Some(deferred)) => FetchOutcome::Changes(deferred),
-            (next, _) => next,
+            (outcome, _) => outcome,
         }
     }
 }
@@ -85,12 +86,12 @@ impl FetchOutcome {
 #[derive(Default)]
 pub(super) struct StreamCursor {
     /// If the source is a cluster: the index in its log up to which the standby has the metadata.
-    index: u64,
+    log_index: u64,
     /// If the source is a cluster: how it has described itself in its last answer.
     pub source: Option<SourceHistory>,
-    /// If the source is an archive: the timeline's number and reader. `refreshed_at` is when it was
-    /// last known to be the source's latest.
-    log: Option<(u32, LogReader)>,
+    /// If the source is an archive: the number of the timeline, and a reader of its segments.
+    timeline_reader: Option<(u32, LogReader)>,
+    /// When that timeline was last known to be the source's latest.
     refreshed_at: Option<Instant>,
     /// The last revision of the timeline at `refreshed_at`.
     pub end_revision: Option<i64>,
@@ -115,7 +116,7 @@ impl StreamCursor {
 /// transfer.
 #[derive(Default)]
 pub(super) struct TransferProgress {
-    /// Bytes from a cluster, and one for each piece of local work.
+    /// The bytes received from a cluster, plus one for each step of local work.
     progress: AtomicU64,
     /// Set while a full backup is being downloaded.
     backup: Mutex<Option<BackupDownload>>,
@@ -166,7 +167,7 @@ impl TransferProgress {
     }
 }
 
-/// A full backup of the source, in a file without a name.
+/// A full backup of the source, in an unnamed temporary file.
 pub(super) struct DownloadedBackup {
     pub database: Database<File>,
     /// If the source is a cluster: how it has described itself after the download.
@@ -204,9 +205,9 @@ impl Upstream {
                 let timeline = timeline.ok_or(ReplicationError::NoTimeline)?;
                 // Only an operator can choose between competing timelines.
                 match timeline.conflicts().first() {
-                    Some(rival) => Err(ReplicationError::Rivals(
-                        timeline.number.min(*rival),
-                        timeline.number.max(*rival),
+                    Some(other_number) => Err(ReplicationError::ConflictingTimelines(
+                        timeline.number.min(*other_number),
+                        timeline.number.max(*other_number),
                     )),
                     None => timeline.cluster_id().ok_or(ReplicationError::NoTimeline),
                 }
@@ -239,7 +240,7 @@ impl Upstream {
         Ok(outcome)
     }
 
-    /// Downloads a full backup that is later than a revision, to a directory.
+    /// Downloads a full backup into `dir`. From an archive, it must be newer than `after_revision`.
     pub(super) async fn fetch_backup(
         &self,
         expected_source: ExpectedSource<'_>,
@@ -251,8 +252,9 @@ impl Upstream {
             Upstream::Archive(archive) => {
                 let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
                 let newest = newest_backup(&timeline, after_revision)
-                    .ok_or(ReplicationError::AwaitsBackup)?;
+                    .ok_or(ReplicationError::NoBackupInArchive)?;
                 let _guard = transfer.begin_download(self, Some(newest.bytes));
+                // The archive counts the received bytes itself, so the progress callback is empty.
                 let database = archive.get_backup(newest, dir, &|_| {}).await?;
                 Ok(DownloadedBackup {
                     database,
@@ -262,7 +264,7 @@ impl Upstream {
             }
             Upstream::Cluster(client, endpoints) => {
                 let history = fetch_history(client).await?;
-                let mut last_error = ReplicationError::BadBackup;
+                let mut last_error = ReplicationError::UnusableBackup;
                 for endpoint in endpoints {
                     let _guard = transfer.begin_download(self, None);
                     match download_snapshot(
@@ -333,7 +335,7 @@ async fn fetch_from_cluster(
     transfer: &TransferProgress,
 ) -> Result<FetchOutcome, ReplicationError> {
     let (header, encoded) = client
-        .changes_and_history(revision, cursor.index, &|bytes| {
+        .changes_and_history(revision, cursor.log_index, &|bytes| {
             transfer.record_progress(bytes)
         })
         .await?;
@@ -346,7 +348,7 @@ async fn fetch_from_cluster(
     if let Some((source, previous)) = source.as_ref().zip(previous)
         && source.compare_position(previous) == Evidence::Contradicts
     {
-        return Err(ReplicationError::LogChanged);
+        return Err(ReplicationError::SourceLogChanged);
     }
 
     cursor.lineage = source.as_ref().map(|source| source.lineage.clone());
@@ -356,9 +358,9 @@ async fn fetch_from_cluster(
         return Ok(FetchOutcome::NeedsBackup);
     }
 
-    let changes =
-        block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
-    cursor.index = changes.to.index;
+    let changes = block_in_place(|| Changes::from_bytes(&encoded))
+        .ok_or(ReplicationError::UnreadableChanges)?;
+    cursor.log_index = changes.to.index;
     Ok(FetchOutcome::Changes(changes.into()))
 }
 
@@ -370,18 +372,18 @@ async fn fetch_from_archive(
 ) -> Result<FetchOutcome, ReplicationError> {
     if cursor
         .refreshed_at
-        .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
+        .is_none_or(|at| at.elapsed() >= TIMELINE_REFRESH_INTERVAL)
     {
         refresh_timeline(archive, cursor, expected_source, revision).await?;
     }
 
-    let (_, log) = cursor
-        .log
+    let (_, reader) = cursor
+        .timeline_reader
         .as_mut()
         .expect("it was opened by the first refresh");
 
     loop {
-        let segment = match log.next().await {
+        let segment = match reader.next().await {
             // A later full backup can bridge the damage.
             Err(damage @ ArchiveError::Damaged { .. }) => {
                 let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
@@ -402,9 +404,12 @@ async fn fetch_from_archive(
             }
             Some(segment) => {
                 let mut changes = block_in_place(|| archive.unpack(&segment))?;
+                // Drop what the standby has. Index 0 keeps the metadata changes at `revision`
+                // itself.
                 changes.skip_through(Position { revision, index: 0 });
-                // Only the end of the archive tells whether there is more.
-                let newest_min = if log.has_more() {
+                // `newest` was the source's revision when it uploaded the segment. If more segments
+                // follow, raise it, so that the standby does not count as caught up.
+                let newest_min = if reader.has_more() {
                     changes.to.revision + 1
                 } else {
                     changes.to.revision
@@ -435,8 +440,9 @@ async fn refresh_timeline(
     });
     let followed = find_source_timeline(timelines, expected_source)?;
 
-    // Neither a former primary that continues its timeline as a standby nor a practice restore is a
-    // successor.
+    // The latest timeline is that of a successor if it has another lineage (`history` is its ID) or
+    // more promotions. This excludes a former primary that continues its timeline as a standby. A
+    // conflicting timeline, such as that of a test restore, does not count either.
     cursor.replaced_by = None;
     if let Some((number, cluster_id, primary_term)) = latest {
         let is_successor = match (primary_term, followed.lineage().map(Lineage::primary_term)) {
@@ -444,6 +450,7 @@ async fn refresh_timeline(
                 latest_term.history != followed_term.history
                     || latest_term.promotions > followed_term.promotions
             }
+            // Without lineages, any later timeline of another cluster counts.
             _ => number > followed.number && cluster_id != followed.cluster_id(),
         };
         if is_successor && !followed.conflicts().contains(&number) {
@@ -452,15 +459,15 @@ async fn refresh_timeline(
     }
 
     cursor.end_revision = followed.head.as_ref().map(|head| head.to.revision);
-    if cursor
-        .log
+    let is_new_timeline = cursor
+        .timeline_reader
         .as_ref()
-        .is_none_or(|(number, _)| *number != followed.number)
-        || cursor.end_revision < Some(revision)
-    {
-        cursor.log = Some((
+        .is_none_or(|(number, _)| *number != followed.number);
+    let is_timeline_behind_standby = cursor.end_revision < Some(revision);
+    if is_new_timeline || is_timeline_behind_standby {
+        cursor.timeline_reader = Some((
             followed.number,
-            open_log(archive, &followed, revision).await?,
+            open_timeline_reader(archive, &followed, revision).await?,
         ));
     }
     cursor.refreshed_at = Some(Instant::now());
@@ -468,18 +475,20 @@ async fn refresh_timeline(
 }
 
 /// Opens a reader of the timeline that starts at or before `revision`.
-async fn open_log(
+async fn open_timeline_reader(
     archive: &Archive,
     timeline: &Timeline,
     revision: i64,
 ) -> Result<LogReader, ArchiveError> {
     // In a damaged timeline, start at the last backup that the standby has reached. It contains all
     // earlier changes, so damage before it does not matter.
-    let covered_backup = timeline
+    let is_damaged = !timeline.problems.is_empty();
+    let reached_backup = timeline
         .backups
         .iter()
-        .rfind(|backup| backup.position.revision <= revision && !timeline.problems.is_empty());
-    match covered_backup {
+        .rfind(|backup| backup.position.revision <= revision && is_damaged);
+    match reached_backup {
+        // Read the segments that follow `after`, which the backup contains completely.
         Some(backup) => Ok(archive.log(timeline.number, backup.after)),
         None => archive.log_before(timeline.number, revision).await,
     }
@@ -518,7 +527,7 @@ async fn set_fence(
 ) -> Result<(), ReplicationError> {
     let timeline = find_source_timeline(archive.timelines().await?, expected_source)?;
     if timeline.replaced_by.is_some() {
-        return Err(ReplicationError::Replaced);
+        return Err(ReplicationError::PrimaryReplacedByForce);
     }
     Ok(archive.set_fence(timeline.number, fence).await?)
 }
@@ -533,6 +542,8 @@ pub(super) async fn fence_cluster(
     let change = StandbyChange::redirect(source)
         .to_bytes()
         .expect("it is small");
+    // The client calls a primary term an epoch, and takes it as the lineage ID and the number of
+    // promotions.
     let primary_term =
         primary_term.map(|primary_term| (primary_term.history, primary_term.promotions));
     Ok(client
@@ -542,12 +553,12 @@ pub(super) async fn fence_cluster(
 }
 
 async fn fetch_history(client: &Client) -> Result<Option<SourceHistory>, ReplicationError> {
-    let history_header = client.standby_and_history().await?.0;
+    let (history_header, _status) = client.standby_and_history().await?;
     SourceHistory::parse(history_header.as_deref())
 }
 
-/// A backup does not name its history, so the source must have had the same one before and after
-/// it.
+/// Checks that the source has the same lineage as `before` the download, so that the backup is
+/// known to belong to that lineage.
 async fn verify_download(
     client: &Client,
     file: File,
@@ -562,7 +573,7 @@ async fn verify_download(
             source: after,
         })
     } else {
-        Err(ReplicationError::BadBackup)
+        Err(ReplicationError::UnusableBackup)
     }
 }
 
@@ -575,12 +586,12 @@ async fn download_snapshot(
 ) -> Result<File, ReplicationError> {
     let header = client.status(endpoint).await?.header;
     if header.is_none_or(|header| header.cluster_id != cluster_id) {
-        return Err(ReplicationError::OtherHistory);
+        return Err(ReplicationError::SourceHasOtherHistory);
     }
 
-    let mut parts = client.snapshot(endpoint).await?;
+    let mut snapshot = client.snapshot(endpoint).await?;
     let mut file = scratch_file(dir)?;
-    while let Some(part) = parts.part().await? {
+    while let Some(part) = snapshot.part().await? {
         block_in_place(|| file.write_all(&part.blob))?;
         transfer.record_progress(part.blob.len());
     }

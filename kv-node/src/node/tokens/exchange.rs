@@ -1,8 +1,8 @@
-//! The call with which two members tell each other of extended tokens, and the task that sends it.
+//! The RPC with which two members exchange extended tokens, and the task that sends it.
 //!
 //! Using an authentication token extends its lifetime, and each member keeps the new expiry times
 //! in a table. In a round, a member exchanges the changes of its table with all others. Rounds are
-//! numbered, and other tasks request one by raising `tokens.round`.
+//! numbered, and other tasks request one by raising `tokens.latest_round`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +57,7 @@ struct TableVersion {
 /// What has been exchanged with one member.
 #[derive(Clone, Copy, Default)]
 struct PeerState {
-    /// The last round that was completed with the member.
-    round: u64,
+    completed_round: u64,
     /// The version of the local table that the member has been sent. If it loses those entries in a
     /// restart, it fetches them itself.
     sent_version: u64,
@@ -79,6 +78,7 @@ async fn handle_request(node: Node, request: ExchangeRequest) -> Result<Exchange
 
     let extensions = node.authenticator().extensions();
     let epoch = extensions.epoch();
+    // A version from before this node's restart is meaningless. Version 0 selects the whole table.
     let known_version = if request.received.epoch == epoch {
         request.received.version
     } else {
@@ -95,11 +95,11 @@ async fn handle_request(node: Node, request: ExchangeRequest) -> Result<Exchange
 }
 
 fn merge_changes(node: &Node, changes: &str) -> Result<(), base64::DecodeError> {
-    if node
+    let has_table_changed = node
         .authenticator()
         .extensions()
-        .merge(&BASE64.decode(changes)?)
-    {
+        .merge(&BASE64.decode(changes)?);
+    if has_table_changed {
         node.inner.tokens.save_needed.notify_one();
     }
     Ok(())
@@ -122,13 +122,14 @@ pub(crate) async fn fetch_at_start(node: Node) {
 /// Calls each member until it has completed the latest round. A slow one delays no other.
 pub(crate) async fn run(node: Node, client: ControlClient) {
     let sharing = &node.inner.tokens;
-    let mut rounds = sharing.round.subscribe();
+    let mut rounds = sharing.latest_round.subscribe();
     let mut peer_states = BTreeMap::<u64, PeerState>::new();
-    let mut in_flight = BTreeSet::new();
-    let mut attempts = FuturesUnordered::new();
+    let mut members_in_flight = BTreeSet::new();
+    let mut pending_calls = FuturesUnordered::new();
 
     loop {
         let members = other_members(&node);
+        // Forget members that were removed.
         peer_states.retain(|id, _| members.contains_key(id));
         sharing.peers.send_if_modified(|peers| {
             let previous_len = peers.len();
@@ -139,15 +140,15 @@ pub(crate) async fn run(node: Node, client: ControlClient) {
         let round = *rounds.borrow_and_update();
         for (id, member) in members {
             let peer_state = peer_states.get(&id).copied().unwrap_or_default();
-            if peer_state.round < round && in_flight.insert(id) {
-                attempts.push(sync_member(&node, &client, id, member, peer_state));
+            if peer_state.completed_round < round && members_in_flight.insert(id) {
+                pending_calls.push(sync_member(&node, &client, id, member, peer_state));
             }
         }
 
         tokio::select! {
             biased;
-            Some((id, peer_state)) = attempts.next() => {
-                in_flight.remove(&id);
+            Some((id, peer_state)) = pending_calls.next() => {
+                members_in_flight.remove(&id);
                 peer_states.insert(id, peer_state);
             }
             _ = rounds.changed() => {}
@@ -176,7 +177,7 @@ async fn sync_member(
     let peer_state = new_state.unwrap_or(peer_state);
     node.inner.tokens.peers.send_modify(|peers| {
         let peer = peers.entry(id).or_default();
-        peer.round = peer_state.round;
+        peer.completed_round = peer_state.completed_round;
         peer.is_failing = is_failing;
     });
 
@@ -200,7 +201,7 @@ async fn exchange(
 ) -> Option<PeerState> {
     // Read the round before the changes, so that the request includes every token that was extended
     // before this round began.
-    let round = *node.inner.tokens.round.borrow();
+    let round = *node.inner.tokens.latest_round.borrow();
     let (sent_version, changes) = node
         .authenticator()
         .extensions()
@@ -230,7 +231,7 @@ async fn exchange(
             }
         };
         return Some(PeerState {
-            round,
+            completed_round: round,
             sent_version,
             received,
         });

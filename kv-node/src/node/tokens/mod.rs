@@ -5,8 +5,8 @@
 //! It begins a round:
 //!
 //! - when it has extended a token. If less than half of the lifetime was left, the call waits until
-//!   a majority knows, so that the client's next call does not depend on this member;
-//! - before it rejects a token as expired. Without a quorum, it cannot tell, and does not reject;
+//!   a majority has the update, so that the client's next call does not depend on this member;
+//! - before it rejects a token as expired. Without a quorum, the call fails instead;
 //! - when it starts, so that the table survives the replacement of all members.
 //!
 //! Rounds are shared and rate-limited, so their cost does not grow with the number of calls. A file
@@ -29,14 +29,13 @@ use tokio::{
 use super::{Node, ReadBarrierError};
 use crate::security::auth::{LifetimeChange, TokenStatus};
 
-/// How long a call waits for members whose response it can do without.
+/// How long a call waits for responses that it does not strictly need.
 const BEST_EFFORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects the calls of clients with the tasks that exchange and save the table.
 #[derive(Default)]
 pub(crate) struct TokenSharing {
-    /// The number of the latest round.
-    round: watch::Sender<u64>,
+    latest_round: watch::Sender<u64>,
     peers: watch::Sender<ProgressByPeer>,
     save_needed: Notify,
     /// The version of the table that is in the file. Locked while the file is written.
@@ -49,8 +48,7 @@ type ProgressByPeer = BTreeMap<u64, ExchangeProgress>;
 /// How far the exchange with one member has come.
 #[derive(Default)]
 struct ExchangeProgress {
-    /// The latest round that has been completed.
-    round: u64,
+    completed_round: u64,
     /// Whether the last attempt has failed.
     is_failing: bool,
 }
@@ -58,8 +56,8 @@ struct ExchangeProgress {
 impl TokenSharing {
     /// Returns the number of a round whose messages have not been sent yet.
     fn begin_round(&self) -> u64 {
-        self.round.send_modify(|round| *round += 1);
-        *self.round.borrow()
+        self.latest_round.send_modify(|round| *round += 1);
+        *self.latest_round.borrow()
     }
 
     async fn wait_for_peers(&self, condition: impl FnMut(&ProgressByPeer) -> bool) {
@@ -75,6 +73,7 @@ impl Node {
         let status =
             self.authenticator()
                 .verify_and_extend_token(self.store(), token, self.token_salt());
+        // `ExtendedLate` means that less than half of the lifetime was left.
         if let TokenStatus::Valid(_, LifetimeChange::Extended | LifetimeChange::ExtendedLate) =
             status
         {
@@ -98,11 +97,11 @@ impl Node {
             return;
         }
 
-        let round = *self.inner.tokens.round.borrow();
+        let round = *self.inner.tokens.latest_round.borrow();
         let shared = self
             .inner
             .tokens
-            .wait_for_peers(|peers| self.has_majority(peers, round));
+            .wait_for_peers(|peers| self.has_majority_completed_round(peers, round));
         // After a timeout, the exchange continues in the background.
         let _ = timeout(BEST_EFFORT_TIMEOUT, shared).await;
     }
@@ -110,7 +109,7 @@ impl Node {
     /// Like [`Node::use_token`], after asking the other members whether they have extended it.
     ///
     /// # Errors
-    /// [`ReadBarrierError::NoLeader`] if too few members respond to call the token expired.
+    /// [`ReadBarrierError::NoLeader`] if too few members respond to be sure that it has expired.
     pub(crate) async fn use_idle_token(
         &self,
         token: &[u8],
@@ -119,7 +118,8 @@ impl Node {
         let sharing = &self.inner.tokens;
         let round = sharing.begin_round();
 
-        // A member that was cut off until now may be the only one that has extended the token.
+        // First wait briefly for all members, not only a majority: one that was partitioned until
+        // now may be the only one that has extended the token.
         let members = self.members();
         let all_peers_polled = sharing.wait_for_peers(|peers| {
             let mut others = members
@@ -128,7 +128,7 @@ impl Node {
             others.all(|member| {
                 peers
                     .get(&member.id)
-                    .is_some_and(|peer| peer.round >= round || peer.is_failing)
+                    .is_some_and(|peer| peer.completed_round >= round || peer.is_failing)
             })
         });
         let _ = timeout(BEST_EFFORT_TIMEOUT, all_peers_polled).await;
@@ -141,7 +141,8 @@ impl Node {
         // leader can serve requests, so it must also be able to reject expired tokens.
         let enough_responses = sharing.wait_for_peers(|peers| {
             let leader = self.leader().and_then(|leader| peers.get(&leader));
-            self.has_majority(peers, round) || leader.is_some_and(|leader| leader.round >= round)
+            self.has_majority_completed_round(peers, round)
+                || leader.is_some_and(|leader| leader.completed_round >= round)
         });
         timeout_at(deadline, enough_responses)
             .await
@@ -149,12 +150,15 @@ impl Node {
         Ok(self.use_token(token))
     }
 
-    /// Whether this node and the members that have completed a round are a majority of the voters.
-    fn has_majority(&self, peers: &ProgressByPeer, round: u64) -> bool {
-        let completed = peers.iter().filter(|(_, peer)| peer.round >= round);
+    /// This node counts as having completed the round.
+    fn has_majority_completed_round(&self, peers: &ProgressByPeer, round: u64) -> bool {
+        let completed = peers
+            .iter()
+            .filter(|(_, peer)| peer.completed_round >= round);
         let ids = completed
             .map(|(id, _)| *id)
             .chain([self.inner.ids.member_id]);
-        ids.filter(|id| self.is_voter(*id)).count() > self.voters() / 2
+        let voter_count = self.voters();
+        ids.filter(|id| self.is_voter(*id)).count() > voter_count / 2
     }
 }

@@ -1,9 +1,9 @@
 //! The files of one lineage in the directory for scheduled backups.
 //!
-//! The name of a backup contains the cluster ID, which a cluster that starts again with empty disks
-//! has too. Its contents may be encrypted. So each lineage keeps an index of the backups that it
-//! has saved, and counts, replaces and deletes only those. A file that is not in the index, for
-//! whatever reason, is left alone: it may be the last copy of other data.
+//! A backup file does not reveal its lineage. Its contents may be encrypted, and its name contains
+//! only the cluster ID, which stays the same if the cluster is recreated with empty disks. So each
+//! lineage keeps an index of the backups that it has saved, and counts, replaces and deletes only
+//! those. A file that is not in the index is never touched: it may be the last copy of other data.
 //!
 //! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
 //! promotion starts a new one. `private` creates files that other users of the machine cannot read.
@@ -19,6 +19,8 @@ use std::{
 use kv_backup::{Hash, internals::LogEnd};
 use kv_process::private;
 use serde::{Deserialize, Serialize};
+
+const FINGERPRINT_BYTES: usize = 32;
 
 /// The point in the cluster's history at which a backup was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +55,7 @@ pub(super) struct SavedBackup {
     pub saved_at: SystemTime,
 }
 
-/// The directory, as one member of a lineage uses it.
+/// The backup directory, and the IDs that determine the names of this member's files in it.
 #[derive(Clone)]
 pub(super) struct BackupDir {
     pub dir: PathBuf,
@@ -64,15 +66,15 @@ pub(super) struct BackupDir {
 }
 
 impl BackupDir {
-    fn prefix(&self) -> String {
+    fn file_name_prefix(&self) -> String {
         format!("quorate-{:x}-", self.cluster_id)
     }
 
-    /// The backup that this member is writing.
+    /// The temporary file for the backup that this member is writing.
     pub(super) fn partial_path(&self) -> PathBuf {
         let name = format!(
             "{}{:x}-{:x}.part",
-            self.prefix(),
+            self.file_name_prefix(),
             self.member_id,
             self.lineage_id
         );
@@ -81,8 +83,11 @@ impl BackupDir {
 
     /// The path of the index. The file is hidden, so that scripts which look for backups skip it.
     fn index_path(&self) -> PathBuf {
-        self.dir
-            .join(format!(".{}{:x}.json", self.prefix(), self.lineage_id))
+        self.dir.join(format!(
+            ".{}{:x}.json",
+            self.file_name_prefix(),
+            self.lineage_id
+        ))
     }
 
     /// The backups in the index whose files are unchanged. Never creates the directory: if it is
@@ -99,7 +104,8 @@ impl BackupDir {
 
         let mut entries = Vec::new();
         for entry in listed {
-            let is_backup = entry.name.starts_with(&self.prefix()) && !entry.name.contains('/');
+            let is_backup =
+                entry.name.starts_with(&self.file_name_prefix()) && !entry.name.contains('/');
             if !is_backup {
                 continue;
             }
@@ -142,23 +148,25 @@ impl BackupDir {
     /// Returns `None` if there is no backup, or if all have a time in the future.
     pub(super) fn rotate(&self, keep_count: usize) -> io::Result<Option<SavedBackup>> {
         let now = SystemTime::now();
-        let mut saved = Vec::new();
+        let mut oldest_first = Vec::new();
         for entry in self.indexed_backups()? {
             let modified = fs::metadata(self.dir.join(&entry.name))?.modified()?;
             let saved_at = entry.saved_at.unwrap_or(modified);
-            // If the clock was set back, files from the future count as the oldest.
-            saved.push(((saved_at <= now).then_some(saved_at), entry));
+            // If the clock was set back, files from the future get `None`, and sort as the oldest.
+            let valid_saved_at = (saved_at <= now).then_some(saved_at);
+            oldest_first.push((valid_saved_at, entry));
         }
-        saved.sort_by_key(|(saved_at, entry)| (*saved_at, entry.point.revision));
+        oldest_first.sort_by_key(|(saved_at, entry)| (*saved_at, entry.point.revision));
 
-        for (_, old) in &saved[..saved.len().saturating_sub(keep_count)] {
+        let delete_count = oldest_first.len().saturating_sub(keep_count);
+        for (_, old) in &oldest_first[..delete_count] {
             // Sync the directory before deleting: the node may have stopped before the name of the
             // newest backup was durable.
             File::open(&self.dir)?.sync_all()?;
             fs::remove_file(self.dir.join(&old.name))?;
         }
 
-        Ok(saved.pop().and_then(|(saved_at, entry)| {
+        Ok(oldest_first.pop().and_then(|(saved_at, entry)| {
             Some(SavedBackup {
                 saved_at: saved_at?,
                 entry,
@@ -177,15 +185,15 @@ impl BackupDir {
         Ok(partial)
     }
 
-    /// Removes what a node leaves behind if it stops while it saves a backup.
+    /// Removes the temporary file, which remains if a node stops while it saves a backup.
     pub(super) fn remove_partial_backup(&self) {
-        let legacy_name = format!("{}{:x}.part", self.prefix(), self.member_id);
+        let legacy_name = format!("{}{:x}.part", self.file_name_prefix(), self.member_id);
         for partial in [self.partial_path(), self.dir.join(legacy_name)] {
             let _ = fs::remove_file(partial);
         }
     }
 
-    /// Adds a complete backup to the index, and gives it its name.
+    /// Adds a complete backup to the index, and renames it to its final name.
     pub(super) fn commit_partial_backup(&self, point: BackupPoint) -> io::Result<()> {
         // Set the file's time from this node's clock, because that of a file server can differ.
         let partial = File::options().write(true).open(self.partial_path())?;
@@ -219,11 +227,12 @@ impl BackupDir {
     fn choose_name(&self, point: BackupPoint) -> io::Result<String> {
         let entries = self.indexed_backups()?;
         let extension = if self.is_encrypted { "db.age" } else { "db" };
-        let stem = format!("{}{:012}", self.prefix(), point.revision);
+        let stem = format!("{}{:012}", self.file_name_prefix(), point.revision);
 
         let mut name = format!("{stem}.{extension}");
         let mut number = 1;
-        while self.dir.join(&name).try_exists()? && entries.iter().all(|entry| entry.name != name) {
+        let is_indexed = |name: &str| entries.iter().any(|entry| entry.name == name);
+        while self.dir.join(&name).try_exists()? && !is_indexed(&name) {
             number += 1;
             name = format!("{stem}_{number}.{extension}");
         }
@@ -236,14 +245,18 @@ fn parse_index(json: &[u8]) -> io::Result<Vec<IndexEntry>> {
     Ok(serde_json::from_str(&kv_input::decode(json)?)?)
 }
 
-/// The end of a file, which identifies a backup: it is the hash of a plain one, and contains the
-/// authentication tag of an encrypted one.
+/// The last bytes of a file, which identify a backup. An unencrypted backup ends with its hash, and
+/// an encrypted one with an authentication tag.
 fn fingerprint(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
-    let mut tail = Hash([0; 32]);
-    let start = file.metadata()?.len().saturating_sub(tail.0.len() as u64);
-    file.read_exact_at(&mut tail.0, start)?;
-    Ok(tail.to_string())
+    let mut tail = [0; FINGERPRINT_BYTES];
+    let start = file
+        .metadata()?
+        .len()
+        .saturating_sub(FINGERPRINT_BYTES as u64);
+    file.read_exact_at(&mut tail, start)?;
+    // `Hash` is used only to format the bytes.
+    Ok(Hash(tail).to_string())
 }
 
 /// `None` for a file that is missing, too short, or belongs to another user.
@@ -263,7 +276,9 @@ mod tests {
 
     use super::*;
 
-    fn lineage_dir(dir: &Path, lineage_id: u64) -> BackupDir {
+    const KEEP_COUNT: usize = 1;
+
+    fn backup_dir_for_lineage(dir: &Path, lineage_id: u64) -> BackupDir {
         BackupDir {
             dir: dir.to_owned(),
             cluster_id: 0xc1,
@@ -275,7 +290,7 @@ mod tests {
 
     /// Saves a backup with this text, and deletes the older ones in the index. The text is padded,
     /// because a fingerprint needs 32 bytes.
-    fn save(backup_dir: &BackupDir, revision: i64, text: &str) {
+    fn save_and_rotate(backup_dir: &BackupDir, revision: i64, text: &str) {
         write!(backup_dir.create_partial_backup().unwrap(), "{text:>40}").unwrap();
         backup_dir
             .commit_partial_backup(BackupPoint {
@@ -284,7 +299,7 @@ mod tests {
                 log_end: None,
             })
             .unwrap();
-        backup_dir.rotate(1).unwrap();
+        backup_dir.rotate(KEEP_COUNT).unwrap();
     }
 
     /// The name and the text of each backup.
@@ -307,17 +322,19 @@ mod tests {
     fn files_of_other_lineages_and_earlier_releases_are_not_counted_replaced_or_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
+        // Two files for revision 5 exist already: one without an index, and one of lineage 1.
         fs::write(
             dir.join("quorate-c1-000000000005.db.age"),
             "earlier release",
         )
         .unwrap();
-        save(&lineage_dir(dir, 1), 5, "lost");
+        save_and_rotate(&backup_dir_for_lineage(dir, 1), 5, "lost");
 
-        let backup_dir = lineage_dir(dir, 2);
-        assert!(backup_dir.rotate(1).unwrap().is_none());
+        // Lineage 2 sees neither. It deletes or replaces only the backups that it saves itself.
+        let backup_dir = backup_dir_for_lineage(dir, 2);
+        assert!(backup_dir.rotate(KEEP_COUNT).unwrap().is_none());
         for (revision, text) in [(4, "rotated"), (5, "replaced"), (5, "latest")] {
-            save(&backup_dir, revision, text);
+            save_and_rotate(&backup_dir, revision, text);
         }
 
         assert_eq!(
@@ -333,8 +350,8 @@ mod tests {
     #[test]
     fn an_index_may_begin_with_a_byte_order_mark() {
         let dir = tempfile::tempdir().unwrap();
-        let backup_dir = lineage_dir(dir.path(), 1);
-        save(&backup_dir, 1, "listed");
+        let backup_dir = backup_dir_for_lineage(dir.path(), 1);
+        save_and_rotate(&backup_dir, 1, "listed");
 
         let json = fs::read_to_string(backup_dir.index_path()).unwrap();
         fs::write(backup_dir.index_path(), format!("\u{feff}{json}")).unwrap();
@@ -344,18 +361,18 @@ mod tests {
     #[test]
     fn backup_is_kept_if_it_was_overwritten_or_its_index_is_corrupt() {
         let dir = tempfile::tempdir().unwrap();
-        let backup_dir = lineage_dir(dir.path(), 1);
+        let backup_dir = backup_dir_for_lineage(dir.path(), 1);
 
-        save(&backup_dir, 1, "overwritten");
+        save_and_rotate(&backup_dir, 1, "overwritten");
         fs::write(
             backup_dir.dir.join("quorate-c1-000000000001.db.age"),
             format!("{:>40}", "foreign"),
         )
         .unwrap();
 
-        save(&backup_dir, 2, "unlisted");
+        save_and_rotate(&backup_dir, 2, "unlisted");
         fs::write(backup_dir.index_path(), "[{").unwrap();
-        save(&backup_dir, 3, "latest");
+        save_and_rotate(&backup_dir, 3, "latest");
 
         assert_eq!(
             list_backups(&backup_dir.dir),

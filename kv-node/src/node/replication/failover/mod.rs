@@ -1,22 +1,23 @@
 //! The failover state machine, which chooses the leader's next action. No I/O and no clock;
 //! `transcripts/` shows its decisions.
 //!
-//! A promotion is requested through the log, so it survives a change of the leader, and no copy can
-//! arrive after it.
+//! A promotion is requested through the log, so it survives a change of the leader, and no copied
+//! data can be applied after it.
 //!
-//! **Without force**, this cluster accepts writes only once the stream shows that the primary has
-//! stopped for this very attempt: so it has every write, and the two never accept writes at the
-//! same time. Meanwhile each cluster is a standby of the other, and the fenced one copies nothing
-//! until it has seen the other as the primary.
+//! **Without force**, this cluster accepts writes only once the stream of changes shows that the
+//! primary has stopped for this attempt. It therefore has every write, and the two clusters never
+//! accept writes at the same time. Meanwhile each cluster is a standby of the other, and the fenced
+//! one copies nothing until it has seen the other as the primary.
 //!
-//! **With force**, it tries the same, and otherwise skips to the next epoch, by which the old
-//! primary knows that it has been replaced.
+//! **With force**, it first tries the same. If that fails, it skips to the next epoch, which tells
+//! the old primary that it has been replaced.
 //!
-//! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only with
-//! what the source had when it began.
+//! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only to the
+//! revision that the source had when the attempt began.
 //!
-//! An epoch begins at a multiple of 10^12 revisions. A fence names the primary term that it is
-//! meant for, so a fence that arrives late has no effect.
+//! An epoch begins at a multiple of 10^12 revisions. A primary term is the time during which one
+//! cluster is the primary. A fence names the term that it is meant for, so a late one has no
+//! effect.
 //!
 //! A fence stops a primary's writes. A seeding standby is still copying a full backup. A timeline
 //! is the part of an archive that one cluster wrote. A lineage is one continuous sequence of
@@ -39,9 +40,9 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Stall timeout of a step that was already running when the promotion was requested.
 const EARLIER_STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Failed steps after which an attempt may time out. A step that fails after a long download is
-/// thus retried.
-const FAILURES_MAX: u32 = 3;
+/// An attempt times out only after this many failed steps, so that a step that fails after a long
+/// download is still retried.
+const FAILURES_BEFORE_TIMEOUT: u32 = 3;
 
 /// What `--standby-of` names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,12 +61,12 @@ pub(super) struct ClusterView {
     /// Whether no key, lease or user was ever written.
     pub is_empty: bool,
     /// `None` if this leader was started without `--standby-of`.
-    pub source: Option<SourceKind>,
-    /// Whether `migrate` fills and promotes this cluster.
-    pub is_migrating: bool,
-    /// Whether a seeding standby still has the state that it had before.
+    pub source_kind: Option<SourceKind>,
+    /// Whether the `migrate` command fills and promotes this cluster.
+    pub is_migration_target: bool,
+    /// Whether a seeding standby can still revert to the state that it had before seeding.
     pub has_fallback: bool,
-    /// Whether a forced promotion has already left the source's lineage.
+    /// Whether a forced promotion has begun a new lineage, and now only has to be finished.
     pub is_forcing: bool,
 }
 
@@ -113,13 +114,13 @@ pub(super) struct SourceStatus {
 /// How an action has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Event {
-    Followed(SourceStatus),
-    /// The fence was sent. It `is_conditional` if it names a primary term, and so cannot stop a
-    /// later primary.
-    Fenced {
+    /// An [`Action::Follow`] has succeeded.
+    Replicated(SourceStatus),
+    /// A fence `is_conditional` if it names a primary term, and so cannot stop a later primary.
+    FenceSent {
         is_conditional: bool,
     },
-    Withdrawn,
+    FenceWithdrawn,
     /// The action has failed. The failure `is_permanent` if a retry cannot help.
     Failed {
         reason: String,
@@ -128,6 +129,9 @@ pub(super) enum Event {
     /// The action was cancelled, because it made no progress for [`Failover::timeout`].
     Stalled,
 }
+
+/// `Ok` if the primary has stopped and this cluster has all its writes, and otherwise the reason.
+type HandoverResult = Result<(), String>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PromotionStage {
@@ -143,10 +147,10 @@ enum PromotionStage {
     Draining {
         target: Option<i64>,
     },
-    /// Withdrawing the fence. An error says why the primary has not handed over.
-    Withdrawing(Result<(), String>),
-    /// Only the final action remains. An error says why the primary has not handed over.
-    Decided(Result<(), String>),
+    /// Withdrawing the request to fence, so that it cannot stop a later primary.
+    Withdrawing(HandoverResult),
+    /// Only the final action remains.
+    Decided(HandoverResult),
 }
 
 /// One attempt at a promotion. It is only in the leader's memory: the next leader begins a new one.
@@ -175,15 +179,17 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// The next action. `now` is monotonic, and `token` is random.
+    /// The next action. `now` is monotonic. `token` is random, and identifies the fence if a new
+    /// attempt begins.
     pub(super) fn decide(&mut self, view: &ClusterView, now: Duration, token: u32) -> Action {
         let promotion = view.promotion.filter(|_| view.role != Role::Primary);
+        // Drop the attempt if its promotion has ended or was replaced by another request.
         self.attempt
             .take_if(|attempt| Some(attempt.promotion) != promotion);
 
-        let may_follow = view.source.is_some() && !matches!(view.role, Role::Diverged { .. });
+        let may_follow = view.source_kind.is_some() && !matches!(view.role, Role::Diverged { .. });
         match (view.role, promotion) {
-            (Role::Primary, _) if view.source.is_none() => Action::Wait,
+            (Role::Primary, _) if view.source_kind.is_none() => Action::Wait,
             (Role::Primary, _) if view.is_empty => Action::BecomeStandby,
             (Role::Primary, _) => Action::Guard,
             _ if view.is_forcing => Action::FinishForcing,
@@ -191,9 +197,9 @@ impl Failover {
                 recheck_timeline: false,
             },
             (_, None) => Action::Wait,
-            (_, Some(Promotion::Planned(_))) if view.is_migrating => Action::Wait,
+            (_, Some(Promotion::Planned(_))) if view.is_migration_target => Action::Wait,
             (_, Some(promotion)) if !may_follow => {
-                let reason = if view.source.is_none() {
+                let reason = if view.source_kind.is_none() {
                     "its leader has no --standby-of"
                 } else {
                     "this cluster follows nothing"
@@ -236,15 +242,17 @@ fn promotion_timeout(
 ) -> Duration {
     match promotion {
         Promotion::Planned(_) => PLANNED_TIMEOUT,
-        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_source_exhausted => {
+        Promotion::Forced
+            if view.source_kind == Some(SourceKind::Archive) && !is_source_exhausted =>
+        {
             ARCHIVE_TIMEOUT
         }
         Promotion::Forced => FORCED_TIMEOUT,
     }
 }
 
-/// The action that ends an attempt. An error in `handover` says why the primary has not stopped.
-fn final_action(view: &ClusterView, promotion: Promotion, handover: Result<(), String>) -> Action {
+/// The action that ends an attempt.
+fn final_action(view: &ClusterView, promotion: Promotion, handover: HandoverResult) -> Action {
     let is_seeding = matches!(view.role, Role::Seeding { .. });
     match (handover, promotion) {
         _ if view.is_empty || (is_seeding && !view.has_fallback) => {
@@ -286,6 +294,7 @@ impl PromotionAttempt {
             PromotionStage::CatchingUp { .. } => Action::Follow {
                 recheck_timeline: false,
             },
+            // Recheck the timeline until the source has answered once after the fence.
             PromotionStage::Draining { target } => Action::Follow {
                 recheck_timeline: target.is_none(),
             },
@@ -301,8 +310,13 @@ impl PromotionAttempt {
         let previous_revision = std::mem::replace(&mut self.revision, view.revision);
         // A primary that never sees the fence keeps writing, so revisions beyond the target do not
         // count as progress.
-        let is_overdue = matches!(self.stage, PromotionStage::Draining { target: Some(target) } if target <= previous_revision);
-        if view.revision > previous_revision && !is_overdue {
+        let is_past_drain_target = match self.stage {
+            PromotionStage::Draining {
+                target: Some(target),
+            } => previous_revision >= target,
+            _ => false,
+        };
+        if view.revision > previous_revision && !is_past_drain_target {
             self.record_progress(now);
         }
         if self.stage == PromotionStage::Starting {
@@ -311,15 +325,13 @@ impl PromotionAttempt {
 
         let has_stalled = event == Event::Stalled;
         match event {
-            Event::Followed(source) => self.observe_source(view, now, source),
-            Event::Fenced { is_conditional } => {
+            Event::Replicated(source) => self.observe_source(view, now, source),
+            Event::FenceSent { is_conditional } => {
                 self.is_fence_conditional = is_conditional;
                 self.enter_stage(PromotionStage::Draining { target: None }, now);
             }
-            Event::Withdrawn => self.end_withdrawal(),
-            // Ignore a failed withdrawal if the remaining fence is harmless, or if the handover has
-            // failed anyway.
-            _ if matches!(&self.stage, PromotionStage::Withdrawing(handover) if self.is_fence_conditional || handover.is_err()) => {
+            Event::FenceWithdrawn => self.end_withdrawal(),
+            Event::Failed { .. } | Event::Stalled if self.may_skip_withdrawal() => {
                 self.end_withdrawal()
             }
             Event::Failed {
@@ -334,8 +346,8 @@ impl PromotionAttempt {
         }
 
         let timeout = promotion_timeout(self.promotion, view, self.is_source_exhausted);
-        let has_timed_out =
-            self.failures >= FAILURES_MAX && now.saturating_sub(self.last_progress_at) >= timeout;
+        let has_timed_out = self.failures >= FAILURES_BEFORE_TIMEOUT
+            && now.saturating_sub(self.last_progress_at) >= timeout;
         if has_stalled || has_timed_out {
             self.handle_timeout(now, timeout);
         }
@@ -363,7 +375,8 @@ impl PromotionAttempt {
             }
             PromotionStage::CatchingUp { target } => {
                 *target = target.or(source.revision);
-                // At the source's last revision, more changes of leases and users can follow.
+                // Changes of leases and users create no revision, so more of them can follow the
+                // source's last revision. The target is complete only once the source is beyond it.
                 let has_passed_target = target.is_some_and(|target| {
                     target <= view.revision && Some(target) < source.revision
                 });
@@ -405,6 +418,15 @@ impl PromotionAttempt {
     fn record_failure(&mut self, reason: Option<String>) {
         self.failures += 1;
         self.last_failure = reason;
+    }
+
+    /// Whether a withdrawal is under way whose failure can be ignored, because the remaining fence
+    /// is harmless, or because the handover has failed anyway.
+    fn may_skip_withdrawal(&self) -> bool {
+        match &self.stage {
+            PromotionStage::Withdrawing(handover) => self.is_fence_conditional || handover.is_err(),
+            _ => false,
+        }
     }
 
     fn end_withdrawal(&mut self) {

@@ -18,8 +18,8 @@ use super::{Action, ClusterView, Event, Failover, SourceKind, SourceStatus};
 
 const LOCAL_ID: u64 = 2;
 const REMOTE_ID: u64 = 1;
-const TOKEN: u32 = 7;
-const FOLLOWING: Role = Role::Following {
+const ATTEMPT_TOKEN: u32 = 7;
+const FOLLOWING_ROLE: Role = Role::Following {
     of: REMOTE_ID,
     backup_revision: 0,
 };
@@ -34,12 +34,12 @@ impl TestLeader {
     fn new() -> TestLeader {
         let view = ClusterView {
             local_id: LOCAL_ID,
-            role: FOLLOWING,
+            role: FOLLOWING_ROLE,
             promotion: None,
             revision: 10,
             is_empty: false,
-            source: Some(SourceKind::Cluster),
-            is_migrating: false,
+            source_kind: Some(SourceKind::Cluster),
+            is_migration_target: false,
             has_fallback: false,
             is_forcing: false,
         };
@@ -51,18 +51,19 @@ impl TestLeader {
     }
 
     fn decide(&mut self) -> Action {
-        self.failover.decide(&self.view, self.now, TOKEN)
+        self.failover.decide(&self.view, self.now, ATTEMPT_TOKEN)
     }
 
     fn observe(&mut self, event: Event) {
         self.failover.observe(&self.view, self.now, event);
     }
 
+    /// Applies one keyword of a transcript to the view.
     fn update_view(&mut self, word: &str) -> Result<(), Box<dyn Error>> {
         let view = &mut self.view;
         match word {
             "primary" => view.role = Role::Primary,
-            "following" => view.role = FOLLOWING,
+            "following" => view.role = FOLLOWING_ROLE,
             "seeding" => {
                 view.role = Role::Seeding {
                     of: REMOTE_ID,
@@ -79,11 +80,11 @@ impl TestLeader {
             "planned" => view.promotion = Some(Promotion::Planned(1)),
             "planned-again" => view.promotion = Some(Promotion::Planned(2)),
             "forced" => view.promotion = Some(Promotion::Forced),
-            "archive" => view.source = Some(SourceKind::Archive),
-            "no-source" => view.source = None,
+            "archive" => view.source_kind = Some(SourceKind::Archive),
+            "no-source" => view.source_kind = None,
             // Nothing was ever written to the cluster.
             "unused" => view.is_empty = true,
-            "migrating" => view.is_migrating = true,
+            "migrating" => view.is_migration_target = true,
             // A seeding standby still has its earlier state.
             "fallback" => view.has_fallback = true,
             // A forced promotion has begun, and can only be finished.
@@ -125,17 +126,17 @@ impl goldenscript::Runner for TestLeader {
                 });
                 let stale_reason = words.first().map(|reason| (*reason).to_owned());
                 let is_caught_up = revision == Some(self.view.revision);
-                self.observe(Event::Followed(SourceStatus {
+                self.observe(Event::Replicated(SourceStatus {
                     revision,
                     is_caught_up,
                     role,
                     stale_reason,
                 }));
             }
-            "fenced" => self.observe(Event::Fenced {
+            "fenced" => self.observe(Event::FenceSent {
                 is_conditional: words.contains(&"conditionally"),
             }),
-            "withdrawn" => self.observe(Event::Withdrawn),
+            "withdrawn" => self.observe(Event::FenceWithdrawn),
             "failed" => self.observe(Event::Failed {
                 reason: words[0].to_owned(),
                 is_permanent: words.contains(&"lasting"),
@@ -159,9 +160,14 @@ fn decisions_match_transcripts() {
     }
 }
 
-/// A possible response of a source that has written `new_revisions` since the last one. `choice`
-/// picks it: 0 is a transient failure, 1 a permanent one, and 2 a conditional fence or a source
-/// that stays ahead. It is also the token of the fence that the source reports.
+// Values of `choice` in `simulate_response`. All others are ordinary successes.
+const TRANSIENT_FAILURE: u8 = 0;
+const PERMANENT_FAILURE: u8 = 1;
+/// A fence is sent conditionally, and a replication step leaves the standby behind the source.
+const CONDITIONAL_OR_LAGGING: u8 = 2;
+
+/// The response to `action` from a source that has written `new_revisions` since its last response.
+/// `choice` picks the outcome, and is also the token of the fence that the source reports.
 fn simulate_response(
     leader: &mut TestLeader,
     action: &Action,
@@ -170,23 +176,27 @@ fn simulate_response(
 ) -> Event {
     let failed = Event::Failed {
         reason: "no".to_owned(),
-        is_permanent: choice == 1,
+        is_permanent: choice == PERMANENT_FAILURE,
     };
     match (action, choice) {
-        (_, 0 | 1) => failed,
-        (Action::Fence { .. }, _) => Event::Fenced {
-            is_conditional: choice == 2,
+        (_, TRANSIENT_FAILURE | PERMANENT_FAILURE) => failed,
+        (Action::Fence { .. }, _) => Event::FenceSent {
+            is_conditional: choice == CONDITIONAL_OR_LAGGING,
         },
-        (Action::Withdraw, _) => Event::Withdrawn,
+        (Action::Withdraw, _) => Event::FenceWithdrawn,
         _ => {
             leader.view.revision += new_revisions;
             let role = Some(Role::Fenced {
                 by: LOCAL_ID,
                 token: u32::from(choice),
             });
-            let lag = if choice == 2 { new_revisions } else { 0 };
+            let lag = if choice == CONDITIONAL_OR_LAGGING {
+                new_revisions
+            } else {
+                0
+            };
             let revision = Some(leader.view.revision + lag);
-            Event::Followed(SourceStatus {
+            Event::Replicated(SourceStatus {
                 revision,
                 is_caught_up: revision == Some(leader.view.revision),
                 role,
@@ -207,6 +217,7 @@ proptest! {
         std::iter::once("planned").chain(words.iter().copied()).for_each(|word| leader.update_view(word).unwrap());
 
         let mut has_seen_fence = false;
+        // Repeat the responses until the attempt ends, one second apart.
         for (choice, new_revisions) in responses.into_iter().cycle().take(2_000) {
             match leader.decide() {
                 Action::Promote => {
@@ -223,9 +234,9 @@ proptest! {
                 }
                 action => {
                     let event = simulate_response(&mut leader, &action, choice, new_revisions);
-                    // The source reports `choice` as its fence's token. Only `TOKEN` is this
-                    // attempt's.
-                    has_seen_fence |= matches!(event, Event::Followed(_)) && u32::from(choice) == TOKEN;
+                    // The source reports `choice` as the token of its fence, which belongs to this
+                    // attempt only if it is `ATTEMPT_TOKEN`.
+                    has_seen_fence |= matches!(event, Event::Replicated(_)) && u32::from(choice) == ATTEMPT_TOKEN;
                     leader.now += Duration::from_secs(1);
                     leader.observe(event);
                 }
