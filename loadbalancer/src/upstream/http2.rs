@@ -2,9 +2,9 @@
 //! requests.
 //!
 //! Clients share these connections, so no client may use up their capacity. The flow-control window
-//! of a connection is therefore larger than those of all its streams together, in both directions
-//! for nodes (`kv_serve` sets the one for requests), and another connection is opened when all have
-//! reached the backend's limit of concurrent streams.
+//! of a connection is therefore larger than those of all its streams together. This module sets the
+//! window for responses, and nodes set the one for requests in `kv_serve`. Another connection is
+//! opened when all have reached the backend's limit of concurrent streams.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
-use kv_tls::{Alpn, heard};
+use kv_tls::{Alpn, heard as notify_on_first_byte};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -59,11 +59,11 @@ const NODE_PINGS: PingConfig = PingConfig {
     probe_timeout: Duration::from_millis(500),
     min_gap: Duration::ZERO,
 };
-/// How long a node may leave a ping unanswered, on connections for calls that could fail if they
-/// were interrupted. The node may only be busy.
+/// A longer `probe_timeout`, for connections whose calls could fail if they were interrupted. A
+/// silent node may be busy rather than frozen.
 const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
 /// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes,
-/// and a service may be too busy to answer at once. These are gRPC's own times.
+/// and a service may be too busy to answer at once. These values are gRPC's defaults.
 const SERVICE_PINGS: PingConfig = PingConfig {
     interval: Duration::from_secs(2 * 60 * 60),
     timeout: Duration::from_secs(20),
@@ -77,11 +77,11 @@ pub(crate) struct Http2Pool {
     dialer: Dialer,
     pub(crate) limits: Limits,
     open_connections: Mutex<Vec<PooledConnection>>,
-    /// Held while connecting, so that all waiting requests share one attempt. Holds the last
-    /// failure and its time.
-    connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
+    /// The last failure to connect, and its time. Locked while connecting, so that all waiting
+    /// requests share one attempt.
+    last_connect_failure: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
     /// Makes all connections with open streams send a ping at once.
-    probe: Arc<Notify>,
+    probe_requested: Arc<Notify>,
     pings: PingConfig,
 }
 
@@ -111,9 +111,9 @@ struct ConnectionState {
 pub(crate) struct Http2Connection {
     pub(super) sender: SendRequest<Bytes>,
     pub(super) stream_guard: StreamGuard,
-    /// When the connection was taken, if it was idle until then and the backend closes idle
-    /// connections.
-    idle_ended_at: Option<Instant>,
+    /// When this request took the connection from the pool. Only set if the connection was idle
+    /// until then, and the backend is one that closes idle connections.
+    reused_after_idle_at: Option<Instant>,
 }
 
 /// Counts a stream on its connection until dropped.
@@ -129,7 +129,7 @@ impl Drop for StreamGuard {
 impl Http2Connection {
     /// Whether the backend may have closed the connection for being idle.
     pub(super) fn may_be_stale(&self) -> bool {
-        self.idle_ended_at
+        self.reused_after_idle_at
             .is_some_and(|time| time.elapsed() < IDLE_CLOSE_WINDOW)
     }
 }
@@ -152,8 +152,9 @@ impl PooledConnection {
         self.requests_left > 0 && !matches!(ready, Poll::Ready(Err(_)))
     }
 
-    /// Counts a new stream. `may_close_idle` is whether the backend closes idle connections.
-    fn reserve_stream(&mut self, may_close_idle: bool) -> Http2Connection {
+    /// Counts a new stream. `may_be_closed_if_idle` is whether the backend may have just closed
+    /// this connection in case it had no streams.
+    fn reserve_stream(&mut self, may_be_closed_if_idle: bool) -> Http2Connection {
         self.last_used_at = Instant::now();
         self.requests_left -= 1;
         let was_idle = self.state.streams.fetch_add(1, Relaxed) == 0;
@@ -161,7 +162,7 @@ impl PooledConnection {
         Http2Connection {
             sender: self.sender.clone(),
             stream_guard: StreamGuard(Arc::clone(&self.state)),
-            idle_ended_at: (was_idle && may_close_idle).then_some(self.last_used_at),
+            reused_after_idle_at: (was_idle && may_be_closed_if_idle).then_some(self.last_used_at),
         }
     }
 }
@@ -182,12 +183,12 @@ impl Http2Pool {
             dialer,
             limits: *limits,
             open_connections: Mutex::default(),
-            connecting: tokio::sync::Mutex::default(),
-            probe: Arc::default(),
+            last_connect_failure: tokio::sync::Mutex::default(),
+            probe_requested: Arc::default(),
         }
     }
 
-    /// Lets the connections outlast a silence of up to [`SILENCE_GRACE`].
+    /// Gives the backend [`SILENCE_GRACE`] to answer the ping that [`Self::probe`] sends.
     #[must_use]
     pub(crate) fn with_silence_grace(mut self) -> Self {
         self.pings.probe_timeout = SILENCE_GRACE;
@@ -198,7 +199,7 @@ impl Http2Pool {
     /// silent are closed: reads are then retried on another backend, and writes fail with an
     /// unknown outcome.
     pub(crate) fn probe(&self) {
-        self.probe.notify_waiters();
+        self.probe_requested.notify_waiters();
     }
 
     /// Number of open connections.
@@ -233,7 +234,7 @@ impl Http2Pool {
         }
 
         // Another request may connect, or fail to, while this one waits for the lock.
-        let mut last_failure = self.connecting.lock().await;
+        let mut last_failure = self.last_connect_failure.lock().await;
         if let Some(connection) = try_reuse() {
             return Ok(connection);
         }
@@ -247,33 +248,34 @@ impl Http2Pool {
         let connected = Box::pin(self.connect()).await;
         let mut pooled =
             connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
-        let may_close_idle = false;
-        let connection = pooled.reserve_stream(may_close_idle);
+        // A new connection has not been idle.
+        let may_be_closed_if_idle = false;
+        let connection = pooled.reserve_stream(may_be_closed_if_idle);
         self.open_connections.lock().push(pooled);
         Ok(connection)
     }
 
     /// The newest connection, if it was opened after `time` and has room. This lets all the
-    /// requests that a closing connection has turned away share its successor.
+    /// requests that a closing connection has refused share one new connection.
     fn reuse_opened_after(&self, time: Instant) -> Option<Http2Connection> {
         let mut connections = self.open_connections.lock();
         let newest = connections
             .last_mut()
             .filter(|newest| newest.opened_at > time && newest.has_capacity())?;
-        let may_close_idle = false;
+        let may_be_closed_if_idle = false;
         newest
             .accepts_requests()
-            .then(|| newest.reserve_stream(may_close_idle))
+            .then(|| newest.reserve_stream(may_be_closed_if_idle))
     }
 
-    /// The connection with the fewest streams. `None` if a new one is better.
+    /// The connection with the fewest streams. `None` if a new one should be opened instead.
     fn reuse_least_loaded(&self) -> Option<Http2Connection> {
         let target_count = self.limits.http2_connections.max(1);
         // Web servers close idle connections soon, and not all of them send GOAWAY first.
-        let may_close_idle = self.dialer.protocol == Protocol::Http2;
+        let may_be_closed_if_idle = self.dialer.protocol == Protocol::Http2;
         let mut connections = self.open_connections.lock();
         // Close idle connections before the backend does, or if there are more than needed.
-        if may_close_idle || connections.len() > target_count {
+        if may_be_closed_if_idle || connections.len() > target_count {
             connections
                 .retain(|pooled| pooled.streams() > 0 || pooled.last_used_at.elapsed() < IDLE_MAX);
         }
@@ -286,37 +288,37 @@ impl Http2Pool {
                 // Requests share a connection only once the pool has its target size.
                 let should_reuse =
                     pooled.streams() == 0 || (count >= target_count && pooled.has_capacity());
-                return should_reuse.then(|| pooled.reserve_stream(may_close_idle));
+                return should_reuse.then(|| pooled.reserve_stream(may_be_closed_if_idle));
             }
             connections.remove(index);
         }
     }
 
     async fn connect(&self) -> Result<PooledConnection, ConnectError> {
-        let limit = self.limits.connect_timeout;
-        // `heard` wraps the stream, so that `first_read` resolves when its first bytes arrive.
-        let (stream, first_read) = heard(self.dialer.connect(Alpn::Http2, limit).await?);
+        let connect_timeout = self.limits.connect_timeout;
+        let (stream, first_read) =
+            notify_on_first_byte(self.dialer.connect(Alpn::Http2, connect_timeout).await?);
         let state = Arc::<ConnectionState>::default();
         let reader_state = Arc::clone(&state);
         let stream = InspectReader::new(stream, move |_| {
             reader_state.has_received.store(true, Relaxed)
         });
-        let (sender, mut connection) = timeout(limit, client_builder().handshake(stream))
+        let (sender, mut connection) = timeout(connect_timeout, client_builder().handshake(stream))
             .await
-            .map_err(|_| ConnectError::Timeout(limit))?
+            .map_err(|_| ConnectError::Timeout(connect_timeout))?
             .map_err(|_| ConnectError::Handshake)?;
 
         let ping = connection.ping_pong().expect("taken once");
         let pings = self.pings;
         let backend = self.dialer.addr;
         let task_state = Arc::clone(&state);
-        let probe = Arc::clone(&self.probe);
+        let probe_requested = Arc::clone(&self.probe_requested);
         kv_process::spawn(async move {
             tokio::select! {
                 // What has arrived is read before a ping can time out.
                 biased;
                 result = connection => tracing::debug!(%backend, ?result, "connection ended"),
-                () = pings.ping_until_unresponsive(ping, &task_state, &probe) => {
+                () = pings.ping_until_unresponsive(ping, &task_state, &probe_requested) => {
                     tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
                 }
             }
@@ -325,7 +327,8 @@ impl Http2Pool {
 
         // Every server sends its settings at once, unless it hangs or rejects the balancer's
         // certificate. A write that is sent before that would have an unknown outcome.
-        match timeout(limit, first_read).await {
+        match timeout(connect_timeout, first_read).await {
+            // The nested results are those of the timeout, the notification and the read.
             Ok(Ok(Ok(()))) => Ok(PooledConnection {
                 sender,
                 state,
@@ -337,7 +340,7 @@ impl Http2Pool {
                 last_used_at: Instant::now(),
             }),
             Ok(_) => Err(ConnectError::Handshake),
-            Err(_) => Err(ConnectError::Timeout(limit)),
+            Err(_) => Err(ConnectError::Timeout(connect_timeout)),
         }
     }
 }
@@ -357,17 +360,17 @@ fn client_builder() -> h2::client::Builder {
 }
 
 impl PingConfig {
-    /// Pings a connection until it has to be given up.
+    /// Returns once nothing at all has arrived within the timeout of a ping.
     async fn ping_until_unresponsive(
         self,
         mut ping: PingPong,
         state: &ConnectionState,
-        probe: &Notify,
+        probe_requested: &Notify,
     ) {
         loop {
-            let limit = tokio::select! {
+            let pong_timeout = tokio::select! {
                 () = sleep(self.interval) => self.timeout,
-                () = probe.notified() => self.probe_timeout,
+                () = probe_requested.notified() => self.probe_timeout,
             };
             if state.streams.load(Relaxed) == 0 {
                 continue;
@@ -377,7 +380,7 @@ impl PingConfig {
             // The reply of a busy backend waits behind its responses, which show just as well that
             // it is alive.
             let mut pong = pin!(ping.ping(Ping::opaque()));
-            while timeout(limit, &mut pong).await.is_err() {
+            while timeout(pong_timeout, &mut pong).await.is_err() {
                 if !state.has_received.swap(false, Relaxed) {
                     return;
                 }

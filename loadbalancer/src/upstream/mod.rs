@@ -5,10 +5,10 @@
 //! attempt to connect. Later failures are classified by whether the backend may have executed the
 //! request. This determines whether it can be retried, and what the client is told.
 //!
-//! HTTP/1.1 uses hyper's client: one of our own would save a few microseconds a request, but nobody
-//! would fuzz it. HTTP/2 uses h2, because hyper reports some resets as the end of a body, so a
-//! truncated response would look complete. The pools are ours, because hyper-util's cannot choose a
-//! connection by whether a request may be repeated.
+//! HTTP/1.1 uses hyper's client: a custom one would save a few microseconds per request, but would
+//! not be fuzzed. HTTP/2 uses h2, because hyper reports some resets as the end of a body, so a
+//! truncated response would look complete. The pools are custom, because hyper-util's cannot choose
+//! a connection by whether a request may be repeated.
 
 mod connect;
 mod early_response;
@@ -30,8 +30,8 @@ pub(crate) use tunnel::open_tunnel;
 /// Idle connections are not reused after this time, because the backend may be about to close them.
 /// Node.js, Apache, Uvicorn and Hypercorn do so after 5 s.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-/// A connection that breaks later than this after a request was sent has not been closed for being
-/// idle.
+/// If a connection that was idle breaks within this time after a request was sent on it, the
+/// backend may have closed it for being idle. A later failure must have another cause.
 const IDLE_CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Which of the open connections a request may use.
@@ -42,7 +42,7 @@ pub(crate) enum ReusePolicy {
     /// The request cannot be repeated, so it needs a recently used connection, which the backend is
     /// unlikely to be closing.
     Recent,
-    /// The request has already met a closing connection.
+    /// The request needs a new connection, because it has already failed on one that was closing.
     Never,
 }
 
@@ -87,7 +87,8 @@ pub(crate) enum UpstreamError {
     /// A new one may work.
     #[error("not executed, because the connection is closing: {0}")]
     Closing(String),
-    /// The request was not sent, because its head would endanger the connection.
+    /// The request was not sent, because its head is so large that the backend could close the
+    /// connection, which other requests share.
     #[error("the head of the request is too large for this service")]
     TooLarge,
     /// An idle connection ended right after the request was sent. Most likely the backend had just

@@ -16,18 +16,22 @@ use futures::FutureExt;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
 use http_body::{Body, Frame};
-use kv_process::panics::contained;
-use kv_proto::{was_cut_off, was_refused};
+use kv_process::panics::contained as contain_panics;
+use kv_proto::{was_cut_off as is_unprocessed_after_goaway, was_refused};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::UpstreamError;
 use super::http2::{Http2Connection, StreamGuard};
 use crate::replay::ReplayBody;
 
-/// The first bytes of a body are passed to the connection without waiting for capacity, so that the
+/// This many bytes of a body are passed to the connection without waiting for capacity, so that the
 /// head and a small body are sent in one packet. The connection still respects the backend's
 /// window.
-const EAGER_BYTES: usize = 64 << 10;
+const UNTHROTTLED_BYTES: usize = 64 << 10;
+
+/// The values of the `end_of_stream` argument of [`SendStream::send_data`].
+const END_OF_STREAM: bool = true;
+const MORE_FOLLOWS: bool = false;
 
 /// The body of a response. Dropping it before its end cancels the request.
 #[derive(Debug)]
@@ -89,8 +93,8 @@ impl Http2Connection {
         .await;
         let response = result.map_err(|error| classify_error(&error, self.may_be_stale()))?;
 
-        // With `contained`, a panic ends only this task instead of the process.
-        let upload = upload.map(|upload| tokio::spawn(contained(upload)));
+        // A panic in the upload ends only its task instead of the process.
+        let upload = upload.map(|upload| tokio::spawn(contain_panics(upload)));
         Ok(response.map(|stream| Http2Body {
             stream,
             _upload: upload.map(AbortOnDropHandle::new),
@@ -104,8 +108,7 @@ impl Http2Connection {
 fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
     let message = error.to_string();
     match error.reason() {
-        // The backend has shut down the connection before it processed the request.
-        _ if was_cut_off(error) => UpstreamError::Closing(message),
+        _ if is_unprocessed_after_goaway(error) => UpstreamError::Closing(message),
         // The backend has reset the stream with `REFUSED_STREAM`.
         _ if was_refused(error) => UpstreamError::NotExecuted(message),
         Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
@@ -119,23 +122,24 @@ fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
 async fn send_body(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<()> {
     let mut total_bytes = 0;
     loop {
-        let frame = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
+        let frame_unless_reset = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
             // The backend can end the stream before the client has sent everything.
             Poll::Pending => stream.poll_reset(cx).map(|_| None),
             ready => ready.map(Some),
         });
-        // `?` returns if the backend has reset the stream. The arms are data, trailers, an error of
-        // the client's body, and its end.
-        let data = match frame.await?.map(|frame| frame.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => data,
-            Some(Ok(Err(frame))) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+        let frame = match frame_unless_reset.await? {
+            Some(Ok(frame)) => frame,
             Some(Err(_)) => break,
-            None => return stream.send_data(Bytes::new(), true).ok(),
+            None => return stream.send_data(Bytes::new(), END_OF_STREAM).ok(),
+        };
+        let data = match frame.into_data() {
+            Ok(data) => data,
+            Err(trailers) => return stream.send_trailers(trailers.into_trailers().ok()?).ok(),
         };
 
         total_bytes += data.len();
         // h2 buffers whatever it gets, so this waits until the earlier parts have been sent.
-        if total_bytes > EAGER_BYTES && !data.is_empty() {
+        if total_bytes > UNTHROTTLED_BYTES && !data.is_empty() {
             stream.reserve_capacity(1);
             while stream.capacity() == 0 {
                 poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
@@ -143,11 +147,11 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Optio
         }
 
         if body.is_end_stream() {
-            return stream.send_data(data, true).ok();
+            return stream.send_data(data, END_OF_STREAM).ok();
         }
         // Nodes count empty frames over the life of a connection, and close it after a hundred.
         if !data.is_empty() {
-            stream.send_data(data, false).ok()?;
+            stream.send_data(data, MORE_FOLLOWS).ok()?;
         }
     }
 

@@ -1,7 +1,7 @@
 //! WebSockets: after the handshake, bytes are copied in both directions without being looked at.
 //!
-//! A tunnel may be silent for any time. The system notices if one of its ends has disappeared
-//! ([`kv_serve::notice_disappearance`]).
+//! A tunnel has no idle timeout. TCP keepalive, which [`kv_serve::notice_disappearance`] enables,
+//! detects a client or backend that has disappeared.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -24,27 +24,27 @@ use super::UpstreamError;
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 
 /// Prepares a backend's response with status 101: once it has been sent to the client, bytes are
-/// copied between the two connections until they close or `ended` resolves.
+/// copied between the two connections until they close or `close_signal` resolves.
 ///
 /// # Errors
 /// If the connection has broken.
 pub(crate) async fn open_tunnel(
     response: &mut Response<Incoming>,
-    ended: BoxFuture<'static, ()>,
+    close_signal: BoxFuture<'static, ()>,
 ) -> Result<(), UpstreamError> {
     let backend = hyper::upgrade::on(&mut *response).await;
     let backend = backend.map_err(|error| UpstreamError::Broken(error.to_string()))?;
 
     // `Upgrade` takes an `Fn`, which cannot consume what it has captured.
-    let pending_tunnel = Mutex::new(Some((backend, ended)));
+    let pending_tunnel = Mutex::new(Some((backend, close_signal)));
     response
         .extensions_mut()
         .insert(Upgrade::new(move |client| {
-            let (backend, ended) = pending_tunnel
+            let (backend, close_signal) = pending_tunnel
                 .lock()
                 .take()
                 .expect("a response is sent once");
-            Box::pin(select(Box::pin(copy_both_ways(client, backend)), ended).map(drop))
+            Box::pin(select(Box::pin(copy_both_ways(client, backend)), close_signal).map(drop))
         }));
 
     let headers = response.headers_mut();
@@ -66,7 +66,7 @@ async fn copy_both_ways(client: AnyStream, backend: Upgraded) {
     let _ = tokio::time::timeout(HALF_CLOSED_MAX, remaining).await;
 }
 
-/// Copies until either side ends or fails, and passes that on.
+/// Copies until `from` ends or either side fails, and then shuts down `to`.
 async fn copy_and_shut_down(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     if let Err(error) = copy(&mut from, &mut to).await {
         tracing::debug!(%error, "a WebSocket broke");

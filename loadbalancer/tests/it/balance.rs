@@ -23,7 +23,7 @@ async fn requests_on_one_connection_are_distributed_round_robin() {
 
     let calls = (0..300).map(|_| client.call("/etcdserverpb.KV/Put", "x"));
     for reply in futures::future::join_all(calls).await {
-        assert_eq!(reply.status, "0");
+        assert_eq!(reply.status, GRPC_OK);
     }
 
     assert_eq!(
@@ -385,7 +385,8 @@ async fn watch_ends_when_its_node_freezes_and_the_browser_is_told_to_retry() {
     assert!(event.starts_with("retry: 1000\n: {"), "{event}");
 }
 
-/// With the headers of Chromium, which sends `Sec-Fetch-Dest` only to localhost and over HTTPS.
+/// The requests have the headers of Chromium, which sends `Sec-Fetch-Dest` only to localhost and
+/// over HTTPS.
 #[tokio::test]
 async fn reloaded_page_alternates_backends_regardless_of_subresources() {
     const HTML: (&str, &str) = ("accept", "text/html,application/xhtml+xml,*/*;q=0.8");
@@ -393,27 +394,27 @@ async fn reloaded_page_alternates_backends_regardless_of_subresources() {
     let apps = [TestBackend::echo("a").await, TestBackend::echo("b").await];
     let fixture = Fixture::with_apps(&apps.each_ref()).await;
 
-    let load = async |headers: &[(&'static str, &str)]| {
+    let get_body = async |headers: &[(&'static str, &str)]| {
         let mut request = get_request("/");
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }
-        fixture.send_http1(Kind::Web, request).await.1
+        fixture.http1_body(Kind::Web, request).await
     };
 
-    let pages: [&[_]; 2] = [
+    let page_headers: [&[_]; 2] = [
         &[HTML, NAVIGATION],
         &[HTML, NAVIGATION, ("sec-fetch-dest", "document")],
     ];
-    let picture: &[_] = &[("accept", "image/*,*/*;q=0.8")];
-    let fetched: &[_] = &[("accept", "text/html")];
-    let frame: &[_] = &[HTML, NAVIGATION, ("sec-fetch-dest", "iframe")];
+    let image: &[_] = &[("accept", "image/*,*/*;q=0.8")];
+    let script_fetch: &[_] = &[("accept", "text/html")];
+    let iframe: &[_] = &[HTML, NAVIGATION, ("sec-fetch-dest", "iframe")];
 
     let mut page_bodies = String::new();
-    for page in pages {
-        for subresource in [picture, picture, fetched, fetched, frame, frame] {
-            page_bodies += &load(page).await;
-            load(subresource).await;
+    for page in page_headers {
+        for subresource in [image, image, script_fetch, script_fetch, iframe, iframe] {
+            page_bodies += &get_body(page).await;
+            get_body(subresource).await;
         }
     }
 
@@ -439,19 +440,19 @@ async fn form_reaches_every_instance_regardless_of_following_requests() {
                 .header("accept", "text/html")
                 .header("sec-fetch-dest", "document");
             fixture
-                .send_http1(Kind::Web, request.body(full_body("")).unwrap())
+                .http1_body(Kind::Web, request.body(full_body("")).unwrap())
                 .await
-                .1
         };
 
         // If all requests shared one round-robin counter, a sequence whose length is a multiple of
         // the number of instances would always send the form to the same one.
-        let following = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
-        for count in 1..=following.len() {
+        let following_requests = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
+        for count in 1..=following_requests.len() {
+            // Each instance responds with its name.
             let mut reached = std::collections::BTreeSet::new();
             for _ in &apps {
                 reached.insert(navigate("POST", "/cart").await);
-                for (method, path) in &following[..count] {
+                for (method, path) in &following_requests[..count] {
                     navigate(method, path).await;
                 }
             }

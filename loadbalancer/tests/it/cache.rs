@@ -29,14 +29,15 @@ fn request_with_method(method: Method, target: &str) -> Request<Body> {
 /// without or with a `Content-Length`.
 async fn respond_by_path(request: Request<hyper::body::Incoming>) -> Response<Body> {
     let parts: Vec<&str> = request.uri().path().split('/').collect();
-    let text = Bytes::from("x".repeat(parts[2].parse().unwrap()));
-    let body = match parts[3] {
+    let (status, byte_count, framing) = (parts[1], parts[2], parts[3]);
+    let text = Bytes::from("x".repeat(byte_count.parse().unwrap()));
+    let body = match framing {
         "whole" => full_body(text),
         _ => StreamBody::new(futures::stream::iter([Ok(Frame::data(text))])).boxed_unsync(),
     };
 
     cacheable_response()
-        .status(parts[1])
+        .status(status)
         .header("etag", "\"1\"")
         .body(body)
         .unwrap()
@@ -86,12 +87,13 @@ async fn head_and_conditional_requests_are_served_from_the_cache() {
         .send_http1(Kind::Web, request_with_method(Method::HEAD, page))
         .await;
     assert_eq!(
-        fixture.send_http1(Kind::Web, get_request(page)).await.1,
+        fixture.http1_body(Kind::Web, get_request(page)).await,
         "xxxx"
     );
 
     let http2 = Http2Client::connect(fixture.addr(Kind::Web)).await;
-    for (method, tag, expected) in [
+    // The page's ETag is "1". The expected values are the status, `Content-Length` and body.
+    for (method, if_none_match, expected) in [
         (Method::HEAD, "\"0\"", (200, Some("4"), "")),
         (Method::GET, "\"0\"", (200, Some("4"), "xxxx")),
         (Method::GET, "W/\"1\"", (304, None, "")),
@@ -100,7 +102,7 @@ async fn head_and_conditional_requests_are_served_from_the_cache() {
             let mut request = request_with_method(method.clone(), page);
             request
                 .headers_mut()
-                .insert("if-none-match", tag.parse().unwrap());
+                .insert("if-none-match", if_none_match.parse().unwrap());
             request
         };
 
@@ -118,6 +120,7 @@ async fn head_and_conditional_requests_are_served_from_the_cache() {
         }
     }
 
+    // Only the first HEAD and the first GET have reached the backend.
     assert_eq!(backend.request_count(), 2);
 }
 
@@ -125,11 +128,12 @@ async fn head_and_conditional_requests_are_served_from_the_cache() {
 /// arrives.
 #[tokio::test]
 async fn streamed_response_is_not_delayed_and_not_cached_after_a_write() {
-    let (new_streams, mut streams) = mpsc::unbounded();
+    // For each slow request, the backend hands the test the sender of the response body.
+    let (body_senders_tx, mut body_senders) = mpsc::unbounded();
     let backend = TestBackend::start(move |request| {
         let body = if request.headers().contains_key("x-slow") {
             let (body_sender, parts) = mpsc::channel(1);
-            new_streams.unbounded_send(body_sender).unwrap();
+            body_senders_tx.unbounded_send(body_sender).unwrap();
             StreamBody::new(parts).boxed_unsync()
         } else {
             full_body("new")
@@ -144,7 +148,7 @@ async fn streamed_response_is_not_delayed_and_not_cached_after_a_write() {
     let reader = Http2Client::connect(fixture.addr(Kind::Web)).await;
     let mut body = reader.send(slow).await.unwrap().into_body();
 
-    let mut body_sender = streams.next().await.unwrap();
+    let mut body_sender = body_senders.next().await.unwrap();
     body_sender
         .send(Ok(Frame::data(Bytes::from("old"))))
         .await

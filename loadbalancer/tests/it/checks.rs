@@ -15,7 +15,7 @@ use crate::support::*;
 
 #[tokio::test]
 async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2xx() {
-    for (status, web, node) in [
+    for (status, web_state, node_state) in [
         (204, State::Up, State::Up),
         (302, State::Up, State::Down),
         (400, State::Up, State::Down),
@@ -27,7 +27,10 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
         backend.readyz_status.store(status, SeqCst);
         let fixture = Fixture::start(test_config()).await;
 
-        for (kind, name, state) in [(Kind::Web, "apps", web), (Kind::Node, "nodes", node)] {
+        for (kind, name, state) in [
+            (Kind::Web, "apps", web_state),
+            (Kind::Node, "nodes", node_state),
+        ] {
             fixture.resolver.set(name, [backend.addr]);
             let description = format!("{state:?} after {status}");
             fixture
@@ -39,9 +42,9 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
     }
 }
 
-/// A server that answers with the head of a 200, and then sends `chunk` again and again, or else
-/// nothing.
-async fn start_endless_server(chunk: Option<&'static [u8]>) -> SocketAddr {
+/// A server that answers with the head of a 200, and then sends `repeated_chunk` endlessly. With
+/// `None`, it keeps the connection open and sends nothing more.
+async fn start_endless_server(repeated_chunk: Option<&'static [u8]>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
 
@@ -51,7 +54,7 @@ async fn start_endless_server(chunk: Option<&'static [u8]>) -> SocketAddr {
                 let mut stream = BufReader::new(stream);
                 stream.read_line(&mut String::new()).await?;
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-                while let Some(chunk) = chunk {
+                while let Some(chunk) = repeated_chunk {
                     stream.write_all(chunk).await?;
                 }
                 std::future::pending::<std::io::Result<Infallible>>().await
@@ -91,7 +94,7 @@ fn post_request() -> Request<Body> {
 async fn responsive_backend_is_preferred_if_all_are_down() {
     let busy = TestBackend::echo("busy").await;
     busy.readyz_status.store(503, SeqCst);
-    // The system accepts connections for it, as it does for a stopped process.
+    // The kernel accepts connections for it, as it does for a stopped process.
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
 
     let mut config = short_check_timeout_config();
@@ -114,7 +117,7 @@ async fn responsive_backend_is_preferred_if_all_are_down() {
 
     for _ in 0..10 {
         assert_eq!(
-            fixture.send_http1(Kind::Web, post_request()).await.1,
+            fixture.http1_body(Kind::Web, post_request()).await,
             "busy:a"
         );
     }
@@ -166,7 +169,7 @@ async fn failing_backend_is_avoided_until_it_recovers_even_if_all_are_down() {
         } else {
             is_broken.store(false, SeqCst);
             let recovery = async {
-                while fixture.send_http1(Kind::Web, post_request()).await.1 != "recovered" {}
+                while fixture.http1_body(Kind::Web, post_request()).await != "recovered" {}
             };
             tokio::time::timeout(TIMEOUT, recovery).await.unwrap();
         }

@@ -1,5 +1,7 @@
 //! HTTP/1.1 connections to backends, byte by byte: when they are reused, and what happens if both
 //! sides send at once.
+//!
+//! In the HTTP messages of these tests, `|` stands for CRLF.
 
 use loadbalancer::Kind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,22 +15,33 @@ const GET: &str = "GET / HTTP/1.1|host: a||";
 /// Never retried, so it fails if it is sent on a connection that cannot be used.
 const POST: &str = "POST / HTTP/1.1|host: a|content-length: 2||hi";
 
-/// One end of a connection. In its texts, `|` stands for a line break.
-pub(crate) struct RawConnection(pub(crate) TcpStream);
+/// One end of a connection. In the text that it sends and reads, `|` stands for CRLF, so `||` ends
+/// a head.
+pub(crate) struct RawConnection {
+    pub(crate) stream: TcpStream,
+}
 
 impl RawConnection {
+    pub(crate) fn new(stream: TcpStream) -> RawConnection {
+        RawConnection { stream }
+    }
+
     pub(crate) async fn send(&mut self, text: &str) {
-        self.0
+        self.stream
             .write_all(text.replace('|', "\r\n").as_bytes())
             .await
             .unwrap();
     }
 
-    /// Reads up to and including `end`, or with an empty one until the connection is closed.
+    pub(crate) async fn read_until_closed(&mut self) -> String {
+        self.read_until("").await
+    }
+
+    /// Reads up to and including `end`. If `end` is empty, reads until the connection is closed.
     pub(crate) async fn read_until(&mut self, end: &str) -> String {
         let mut text = String::new();
         while end.is_empty() || !text.ends_with(end) {
-            match timeout(TIMEOUT, self.0.read_u8()).await.expect(&text) {
+            match timeout(TIMEOUT, self.stream.read_u8()).await.expect(&text) {
                 Ok(b'\r') => {}
                 Ok(b'\n') => text.push('|'),
                 Ok(byte) => text.push(byte.into()),
@@ -43,7 +56,7 @@ impl RawConnection {
 /// A balancer whose only backend is played by the test.
 pub(crate) struct ScriptedBackend {
     pub(crate) fixture: Fixture,
-    accepted: mpsc::UnboundedReceiver<TcpStream>,
+    accepted_connections: mpsc::UnboundedReceiver<TcpStream>,
 }
 
 impl ScriptedBackend {
@@ -59,13 +72,13 @@ impl ScriptedBackend {
             .set("apps", [listener.local_addr().unwrap()]);
 
         // Respond to health checks here, and pass all other connections to the test.
-        let (accepted_sender, accepted) = mpsc::unbounded_channel();
+        let (accepted_sender, accepted_connections) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let mut start = [0; 64];
-                stream.peek(&mut start).await.unwrap();
-                if start.starts_with(b"GET /readyz") {
-                    let mut check = RawConnection(stream);
+                let mut request_start = [0; 64];
+                stream.peek(&mut request_start).await.unwrap();
+                if request_start.starts_with(b"GET /readyz") {
+                    let mut check = RawConnection::new(stream);
                     check.read_until("||").await;
                     check
                         .send("HTTP/1.1 204 No Content|connection: close||")
@@ -77,17 +90,20 @@ impl ScriptedBackend {
         });
 
         fixture.wait_until_usable(Kind::Web, 1).await;
-        ScriptedBackend { fixture, accepted }
+        ScriptedBackend {
+            fixture,
+            accepted_connections,
+        }
     }
 
-    /// Sends a request from a new client, and returns its end and that of the backend's next new
-    /// connection.
+    /// Sends a request from a new client, and returns the client's connection and the next
+    /// connection that the backend accepts.
     pub(crate) async fn send_and_accept(&mut self, text: &str) -> (RawConnection, RawConnection) {
         (self.connect_and_send(text).await, self.accept().await)
     }
 
     pub(crate) async fn connect_and_send(&self, text: &str) -> RawConnection {
-        let mut client = RawConnection(
+        let mut client = RawConnection::new(
             TcpStream::connect(self.fixture.addr(Kind::Web))
                 .await
                 .unwrap(),
@@ -97,10 +113,10 @@ impl ScriptedBackend {
     }
 
     pub(crate) async fn accept(&mut self) -> RawConnection {
-        let backend = timeout(TIMEOUT, self.accepted.recv())
+        let backend = timeout(TIMEOUT, self.accepted_connections.recv())
             .await
             .expect("a new connection");
-        RawConnection(backend.unwrap())
+        RawConnection::new(backend.unwrap())
     }
 
     /// Checks that the next request gets a new connection, and its own response.
@@ -162,8 +178,8 @@ async fn idle_connection_closed_by_the_backend_is_not_reused() {
     backend.send("HTTP/1.1 204 No Content||").await;
     client.read_until("||").await;
 
-    backend.0.shutdown().await.unwrap();
-    backend.read_until("").await;
+    backend.stream.shutdown().await.unwrap();
+    backend.read_until_closed().await;
     scripted.assert_new_connection_is_used().await;
 }
 
@@ -177,28 +193,30 @@ async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
     client.read_until("||part").await;
 
     drop(client);
-    backend.read_until("").await;
+    backend.read_until_closed().await;
     scripted.assert_new_connection_is_used().await;
 }
 
 #[tokio::test]
 async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
-    for (head, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
+    for (framing_header, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
         let mut scripted = ScriptedBackend::new().await;
         let (mut client, mut backend) = scripted
             .send_and_accept("GET / HTTP/1.1|host: a|connection: close||")
             .await;
 
         backend.read_until("||").await;
-        backend.send(&format!("HTTP/1.1 200 OK|{head}|2|hi|")).await;
+        backend
+            .send(&format!("HTTP/1.1 200 OK|{framing_header}|2|hi|"))
+            .await;
         client.read_until("hi|").await;
 
         drop(backend);
         // The balancer sends the final, empty chunk only if the response is complete.
         assert_eq!(
-            client.read_until("").await.ends_with("0||"),
+            client.read_until_closed().await.ends_with("0||"),
             is_complete,
-            "{head}"
+            "{framing_header}"
         );
     }
 }
@@ -229,14 +247,17 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     /// More than fits in the buffers of both connections.
     const BYTES: usize = 32 << 20;
     let mut scripted = ScriptedBackend::new().await;
-    let length = format!("content-length: {BYTES}||");
+    let length_header = format!("content-length: {BYTES}||");
     let (mut client, mut backend) = scripted
-        .send_and_accept(&format!("PUT / HTTP/1.1|host: a|{length}"))
+        .send_and_accept(&format!("PUT / HTTP/1.1|host: a|{length_header}"))
         .await;
 
     backend.read_until("||").await;
-    backend.send(&format!("HTTP/1.1 200 OK|{length}")).await;
-    let (mut from_client, mut to_client) = backend.0.into_split();
+    backend
+        .send(&format!("HTTP/1.1 200 OK|{length_header}"))
+        .await;
+    // The backend sends a large response, of which the client reads only the head.
+    let (mut from_client, mut to_client) = backend.stream.into_split();
     tokio::spawn(async move { to_client.write_all(&vec![0; BYTES]).await });
     client.read_until("||").await;
 
@@ -244,7 +265,7 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     let mut received = vec![0; BYTES];
     let upload = async {
         tokio::try_join!(
-            client.0.write_all(&sent),
+            client.stream.write_all(&sent),
             from_client.read_exact(&mut received)
         )
     };
@@ -269,10 +290,10 @@ async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_ba
         let (_response, mut body) = client.send_request(request, end_of_stream).unwrap();
         body.send_data("part".into(), end_of_stream).unwrap();
 
-        let mut backend = RawConnection(scripted.accepted.recv().await.unwrap());
+        let mut backend = RawConnection::new(scripted.accepted_connections.recv().await.unwrap());
         backend.read_until("part").await;
         body.send_reset(h2::Reason::NO_ERROR);
-        assert_eq!(backend.read_until("").await.trim_matches('|'), "");
+        assert_eq!(backend.read_until_closed().await.trim_matches('|'), "");
     }
 
     assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 0);
@@ -285,7 +306,7 @@ async fn read_on_a_closing_connection_is_retried_on_a_new_one() {
     let mut scripted = ScriptedBackend::new().await;
     let (mut client, mut backend) = scripted.send_and_accept(GET).await;
 
-    // More often than it takes to eject a backend.
+    // Ten failures would be enough to eject the backend, if they counted as errors.
     for _ in 0..10 {
         backend.read_until("||").await;
         backend.send(NO_CONTENT).await;
@@ -293,7 +314,7 @@ async fn read_on_a_closing_connection_is_retried_on_a_new_one() {
 
         client.send(GET).await;
         // The request, or the end of the connection if the machine has stalled.
-        let _ = backend.0.read_u8().await;
+        let _ = backend.stream.read_u8().await;
         drop(backend);
         backend = scripted.accept().await;
     }
@@ -324,10 +345,10 @@ async fn write_on_a_closing_connection_is_not_retried() {
         backend.send(NO_CONTENT).await;
         client.read_until("||").await;
         client.send(POST).await;
-        let mut first = [0];
+        let mut first_byte = [0];
         tokio::select! {
-            Ok(1) = backend.0.read(&mut first) => break,
-            new = scripted.accept() => backend = new,
+            Ok(1) = backend.stream.read(&mut first_byte) => break,
+            new_connection = scripted.accept() => backend = new_connection,
         }
         backend.read_until("||hi").await;
     }
@@ -339,7 +360,7 @@ async fn write_on_a_closing_connection_is_not_retried() {
         response.starts_with("HTTP/1.1 502") && response.contains("unknown"),
         "{response}"
     );
-    assert!(scripted.accepted.is_empty());
+    assert!(scripted.accepted_connections.is_empty());
     assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].ejections, 0);
 }
 
@@ -376,7 +397,7 @@ async fn invalid_requests_reach_no_backend() {
         );
     }
 
-    assert!(scripted.accepted.is_empty());
+    assert!(scripted.accepted_connections.is_empty());
 }
 
 #[tokio::test]
@@ -387,9 +408,10 @@ async fn invalid_chunk_is_a_client_error() {
         .await;
     backend.read_until("||1|a|").await;
 
+    // The size of a chunk must be hexadecimal.
     client.send("zz|").await;
     assert_eq!(client.read_until("|").await, "HTTP/1.1 400 Bad Request|");
-    assert_eq!(backend.read_until("").await, "");
+    assert_eq!(backend.read_until_closed().await, "");
     assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 0);
 }
 
@@ -447,5 +469,5 @@ async fn an_http10_client_needs_no_host_and_gets_no_chunks() {
     backend
         .send("HTTP/1.1 200 OK|transfer-encoding: chunked||2|hi|0||")
         .await;
-    assert!(client.read_until("").await.ends_with("||hi"));
+    assert!(client.read_until_closed().await.ends_with("||hi"));
 }

@@ -12,9 +12,6 @@ use loadbalancer::{Kind, State};
 
 use crate::support::*;
 
-const GRPC_OK: &str = "0";
-const GRPC_UNAVAILABLE: &str = "14";
-
 /// The ID and the client URLs of each member.
 type MemberList = Arc<Mutex<Vec<(u64, Vec<String>)>>>;
 
@@ -57,26 +54,27 @@ fn url(addr: SocketAddr) -> String {
 }
 
 fn sorted_addresses(pool: &loadbalancer::PoolSnapshot) -> Vec<String> {
-    let mut actual: Vec<_> = pool
+    let mut addresses: Vec<_> = pool
         .backends
         .iter()
         .map(|backend| backend.address.clone())
         .collect();
-    actual.sort();
-    actual
+    addresses.sort();
+    addresses
 }
 
 #[tokio::test]
 async fn dns_changes_are_applied_and_a_busy_backend_is_drained() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;
+    // `busy` answers its only request once the test sends on `release`.
     let (release, released) = tokio::sync::oneshot::channel::<()>();
     let released = Arc::new(tokio::sync::Mutex::new(Some(released)));
     let busy = TestBackend::start(move |_| {
         let released = Arc::clone(&released);
         async move {
-            let gate = released.lock().await.take();
-            gate.unwrap().await.unwrap();
+            let receiver = released.lock().await.take();
+            receiver.unwrap().await.unwrap();
             Response::new(full_body("done"))
         }
     })
@@ -84,7 +82,7 @@ async fn dns_changes_are_applied_and_a_busy_backend_is_drained() {
 
     let fixture = Fixture::with_apps(&[&busy]).await;
     let addr = fixture.addr(Kind::Web);
-    let slow = tokio::spawn(async move { send_http1(addr, get_request("/")).await });
+    let slow = tokio::spawn(async move { http1_body(addr, get_request("/")).await });
     fixture
         .wait_until(Kind::Web, "busy", |pool| pool.backends[0].in_flight == 1)
         .await;
@@ -104,7 +102,7 @@ async fn dns_changes_are_applied_and_a_busy_backend_is_drained() {
     );
 
     release.send(()).unwrap();
-    assert_eq!(slow.await.unwrap().1, "done");
+    assert_eq!(slow.await.unwrap(), "done");
     fixture
         .wait_until(Kind::Web, "removed", |pool| pool.backends.len() == 2)
         .await;
@@ -117,12 +115,12 @@ async fn a_name_that_fails_to_resolve_keeps_its_backends() {
 
     fixture.resolver.remove("apps");
     // Discovery has the same interval as checks, so it fails several times during this wait.
-    let checks = fixture.pool(Kind::Web).backends[0].checks;
+    let checks_before = fixture.pool(Kind::Web).backends[0].checks;
     fixture
         .wait_until(Kind::Web, "more checks", |pool| {
             pool.backends
                 .first()
-                .is_some_and(|backend| backend.checks > checks + 5)
+                .is_some_and(|backend| backend.checks > checks_before + 5)
         })
         .await;
     assert_eq!(fixture.pool(Kind::Web).usable, 1);
@@ -193,6 +191,7 @@ async fn node_with_two_addresses_counts_once_and_bad_urls_are_ignored() {
                 url(node2.addr),
             ],
         ),
+        // Members 3 and 4 have no reachable address.
         (3, vec![]),
         (
             4,
@@ -248,8 +247,8 @@ async fn only_one_cluster_is_served() {
     let foreign_members = MemberList::default();
     let a = start_cluster_member(0xa, 1, &served_members).await;
     let b = start_cluster_member(0xa, 2, &served_members).await;
-    // The foreign node has the same member id as one of ours, and its member list contains a node
-    // that is no seed.
+    // The foreign node has the same member id as `a`, and its member list contains a node that is
+    // not a seed.
     let foreign = start_cluster_member(0xb, 1, &foreign_members).await;
     let foreign_peer = start_cluster_member(0xb, 9, &foreign_members).await;
     *foreign_members.lock().unwrap() = vec![
@@ -289,7 +288,7 @@ async fn only_one_cluster_is_served() {
 
     let snapshot = fixture.backend(Kind::Node, foreign.addr).unwrap();
     assert_eq!(snapshot.cluster_id.as_deref(), Some("b"));
-    for (path, part) in [
+    for (path, expected_text) in [
         ("/", "wrong cluster</span>".to_owned()),
         ("/stats.json", "\"state\": \"wrong cluster\"".to_owned()),
         (
@@ -300,10 +299,8 @@ async fn only_one_cluster_is_served() {
             ),
         ),
     ] {
-        let text = send_http1(fixture.balancer.stats_addr(), get_request(path))
-            .await
-            .1;
-        assert!(text.contains(&part), "{path}: {text}");
+        let text = http1_body(fixture.balancer.stats_addr(), get_request(path)).await;
+        assert!(text.contains(&expected_text), "{path}: {text}");
     }
 
     // Even if no other backend is up, the foreign node gets no requests. Once it is the only seed,
@@ -435,14 +432,14 @@ async fn members_are_discovered_through_a_seed_without_a_quorum() {
 #[tokio::test]
 async fn a_healthy_cluster_replaces_one_that_never_had_a_quorum() {
     let members = MemberList::default();
-    let stray = start_cluster_member(0xa, 1, &members).await;
+    let without_quorum = start_cluster_member(0xa, 1, &members).await;
     let healthy = start_cluster_member(0xb, 2, &members).await;
-    stray
+    without_quorum
         .readyz_status
         .store(503, std::sync::atomic::Ordering::SeqCst);
 
     let fixture = Fixture::start(test_config()).await;
-    fixture.resolver.set("nodes", [stray.addr]);
+    fixture.resolver.set("nodes", [without_quorum.addr]);
     fixture
         .wait_until(Kind::Node, "identified", |pool| {
             pool.backends
@@ -451,7 +448,9 @@ async fn a_healthy_cluster_replaces_one_that_never_had_a_quorum() {
         })
         .await;
 
-    fixture.resolver.set("nodes", [stray.addr, healthy.addr]);
+    fixture
+        .resolver
+        .set("nodes", [without_quorum.addr, healthy.addr]);
     fixture
         .wait_until(Kind::Node, "one up, one wrong", |pool| {
             pool.usable == 1

@@ -1,7 +1,8 @@
 //! Calls of etcd's clients while no node can serve them.
 //!
 //! The balancer *holds* such a call: it keeps it waiting, and retries until a node serves it or its
-//! time is up. The header `quorate-client` marks Quorate's own client, which retries by itself.
+//! deadline passes. The header `quorate-client` marks Quorate's client library, which does its own
+//! retries.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ const NOT_EXECUTED: Header = ("quorate-outcome", "not-executed");
 /// etcd's Go client repeats a write after this error, but not after other UNAVAILABLE errors.
 const NO_CONNECTION: &str = "there is no connection available";
 
-/// Returns the error message of a call, or else its response.
+/// Makes a call with the body "x". Returns its error message if it fails, and otherwise the body of
+/// the response.
 async fn call(fixture: &Fixture, method: Method, headers: &[Header]) -> String {
     let mut request = grpc_request(method.path(), full_body("x"));
     for (name, value) in headers {
@@ -60,8 +62,7 @@ async fn start_node_rejecting_two_puts(
                 return grpc_ok(body);
             }
             let mut rejection = Response::builder()
-                // UNAVAILABLE.
-                .header("grpc-status", "14")
+                .header("grpc-status", GRPC_UNAVAILABLE)
                 .header("grpc-message", "refused");
             for (name, value) in metadata {
                 rejection = rejection.header(*name, *value);
@@ -77,15 +78,15 @@ async fn calls_wait_for_a_node_and_are_executed_once() {
     let fixture = Fixture::start(test_config()).await;
     fixture.resolver.set("nodes", unused_addresses());
     let node = TestBackend::echo("node").await;
-    let json = Request::post("/v3/kv/put")
+    let gateway_request = Request::post("/v3/kv/put")
         .header("host", "a")
         .body(full_body("x"))
         .unwrap();
 
-    let (put, stream, json, ()) = tokio::join!(
+    let (put_body, stream_body, (_, gateway_body), ()) = tokio::join!(
         call(&fixture, Method::Put, &[PYTHON_CLIENT]),
         call(&fixture, Method::RangeStream, &[GO_CLIENT]),
-        fixture.send_http1(Kind::Node, json),
+        fixture.send_http1(Kind::Node, gateway_request),
         async {
             fixture
                 .wait_until(Kind::Node, "three calls wait", |pool| pool.requests == 3)
@@ -94,7 +95,7 @@ async fn calls_wait_for_a_node_and_are_executed_once() {
         }
     );
 
-    assert_eq!([put, stream, json.1], ["node:x"; 3]);
+    assert_eq!([put_body, stream_body, gateway_body], ["node:x"; 3]);
     assert_eq!(node.request_count(), 3);
 }
 
@@ -155,7 +156,7 @@ async fn a_refused_write_is_sent_again_with_its_remaining_time() {
     let puts = puts.lock();
     let timeouts: Vec<_> = puts.iter().map(|put| time_left(put).unwrap()).collect();
     assert!(
-        matches!(timeouts[..], [a, b, c] if a > b && b > c),
+        matches!(timeouts[..], [first, second, third] if first > second && second > third),
         "{timeouts:?}"
     );
     assert!(
@@ -206,9 +207,8 @@ async fn other_errors_of_a_node_reach_the_client() {
 #[tokio::test]
 async fn the_go_client_is_told_to_repeat_an_interrupted_call_only_if_that_is_safe() {
     let fixture = Fixture::start(test_config()).await;
-    fixture
-        .resolver
-        .set("nodes", [start_closing_server().await.0]);
+    let (addr, _) = start_closing_server().await;
+    fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
     for method in [Method::Authenticate, Method::AuthStatus] {
@@ -234,14 +234,14 @@ async fn rest_requests_are_retried_elsewhere_if_a_node_is_at_its_connection_limi
             .header("host", "a")
             .body(full_body("x"))
             .unwrap();
-        assert_eq!(fixture.send_http1(Kind::Node, put).await.1, "other:x");
+        assert_eq!(fixture.http1_body(Kind::Node, put).await, "other:x");
     }
     assert_eq!(full_node.request_count(), 1);
 }
 
 #[tokio::test]
 async fn nodes_at_their_connection_limit_are_reported_as_overloaded_to_our_client() {
-    // The frame header, the last processed stream (0), the error code (0) and the reason.
+    // A GOAWAY frame: its header, the last processed stream (0), the error code (0) and the reason.
     const GO_AWAY: &[u8] = b"\0\0\x1c\x07\0\0\0\0\0\
         \0\0\0\0\0\0\0\0too many connections";
     let (addr, _) = start_closing_server_with_goaway(Some(GO_AWAY)).await;
@@ -283,6 +283,7 @@ async fn write_waits_longer_for_a_frozen_node_if_its_client_would_not_retry() {
         async {
             fixture
                 .wait_until(Kind::Node, "both calls are sent", |pool| {
+                    // The two kinds of client use separate connections.
                     pool.backends[0].connections == 2
                 })
                 .await;

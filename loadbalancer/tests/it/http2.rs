@@ -1,4 +1,4 @@
-//! HTTP/2 connections to backends: their limits, and when they are given up.
+//! HTTP/2 connections to backends: their limits, and when the balancer closes them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::support::*;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// A server that passes each HTTP/2 connection to `serve`, and answers health checks. While it
-/// `is_busy`, new connections get no response at all.
+/// A server that passes each HTTP/2 connection to `serve`, and answers health checks. While
+/// `is_busy` is set, new connections get no response at all.
 async fn start_node<F>(is_busy: Arc<AtomicBool>, serve: fn(TcpStream) -> F) -> SocketAddr
 where
     F: Future<Output = ()> + Send + 'static,
@@ -91,20 +91,19 @@ async fn cancelled_stream_does_not_eject_the_backend() {
     let fixture = start_balancer(node.await, test_config()).await;
     let client = fixture.connect_http2().await;
 
-    let grpc_unavailable = "14";
     for _ in 0..10 {
         assert_eq!(
             client.call("/etcdserverpb.KV/Put", "x").await.status,
-            grpc_unavailable
+            GRPC_UNAVAILABLE
         );
     }
 
     let pool = fixture.pool(Kind::Node);
-    // `broken` counts the requests with an unknown outcome.
-    assert_eq!((pool.broken, pool.backends[0].ejections), (10, 0));
+    let unknown_outcomes = pool.broken;
+    assert_eq!((unknown_outcomes, pool.backends[0].ejections), (10, 0));
 }
 
-/// Sends a response without end on the first stream, and reads nothing more: not even pings.
+/// Sends an endless response on the first stream, and then reads nothing more, not even pings.
 async fn send_without_reading(mut stream: TcpStream) {
     // HTTP/2 frames: the length (3 bytes), type, flags and stream ID (4 bytes), then the payload.
     // `0x88` is `:status: 200` in HPACK.
@@ -118,12 +117,16 @@ async fn send_without_reading(mut stream: TcpStream) {
         stream.write_all(&SETTINGS).await?;
         stream.read_exact(&mut [0; PREFACE_BYTES]).await?;
 
-        // Skip frames up to the request. A frame header starts with the length and the type.
-        let mut head = [0; 9];
-        while head[3] != HEADERS_TYPE {
-            stream.read_exact(&mut head).await?;
-            let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
+        // Skip frames up to and including the head of the request.
+        loop {
+            let mut frame_header = [0; 9];
+            stream.read_exact(&mut frame_header).await?;
+            let [_, length_high, length_low, frame_type, ..] = frame_header;
+            let length = usize::from(u16::from_be_bytes([length_high, length_low]));
             stream.read_exact(&mut vec![0; length]).await?;
+            if frame_type == HEADERS_TYPE {
+                break;
+            }
         }
 
         stream.write_all(&STATUS_200).await?;

@@ -13,8 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::*;
 
-const GRPC_UNAVAILABLE: &str = "14";
-
 async fn start_streaming_echo() -> TestBackend {
     TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
         http::Response::new(
@@ -31,8 +29,8 @@ async fn start_streaming_echo() -> TestBackend {
 async fn draining_lets_a_long_stream_finish() {
     let node = start_streaming_echo().await;
     let fixture = Fixture::with_nodes(&[&node]).await;
-    let listen = fixture.addr(Kind::Node);
-    let stats = fixture.balancer.stats_addr();
+    let listen_addr = fixture.addr(Kind::Node);
+    let stats_addr = fixture.balancer.stats_addr();
 
     let (mut sender, receiver) = futures::channel::mpsc::channel(1);
     let request = grpc_request(
@@ -41,17 +39,14 @@ async fn draining_lets_a_long_stream_finish() {
     );
     let client = fixture.connect_http2().await;
     let mut body = client.send(request).await.unwrap().into_body();
-    assert_eq!(
-        send_http1(stats, get_request("/livez")).await.0.status(),
-        200
-    );
+    assert_eq!(http1_status(stats_addr, get_request("/livez")).await, 200);
 
     let shutdown = tokio::spawn(fixture.balancer.shutdown());
     // The listener closes, and the balancer reports that it is not ready.
-    while tokio::net::TcpStream::connect(listen).await.is_ok() {
+    while tokio::net::TcpStream::connect(listen_addr).await.is_ok() {
         tokio::task::yield_now().await;
     }
-    let (response, text) = send_http1(stats, get_request("/readyz")).await;
+    let (response, text) = send_http1(stats_addr, get_request("/readyz")).await;
     assert_eq!(
         (response.status().as_u16(), text.starts_with("draining")),
         (503, true)
@@ -72,7 +67,7 @@ async fn draining_lets_a_long_stream_finish() {
     drop(sender);
     assert!(body.collect().await.unwrap().to_bytes().is_empty());
     assert!(shutdown.await.unwrap(), "all requests finished in time");
-    assert!(tokio::net::TcpStream::connect(stats).await.is_err());
+    assert!(tokio::net::TcpStream::connect(stats_addr).await.is_err());
 }
 
 #[tokio::test]
@@ -84,7 +79,7 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
-    let (_send, receiver) = futures::channel::mpsc::channel(1);
+    let (_open_sender, receiver) = futures::channel::mpsc::channel(1);
     let request = grpc_request(
         "/etcdserverpb.Maintenance/Snapshot",
         StreamBody::new(receiver).boxed_unsync(),
@@ -97,10 +92,10 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
         .unwrap()
         .into_body();
 
-    let finished = tokio::time::timeout(TIMEOUT, fixture.balancer.shutdown())
+    let all_finished = tokio::time::timeout(TIMEOUT, fixture.balancer.shutdown())
         .await
         .unwrap();
-    assert!(!finished);
+    assert!(!all_finished);
     assert!(!matches!(body.frame().await, Some(Ok(frame)) if frame.is_data()));
 }
 
@@ -110,10 +105,10 @@ async fn idle_connections_do_not_delay_shutdown() {
     let fixture = Fixture::with_nodes(&[&node]).await;
     let client = fixture.connect_http2().await;
     client.call("/x", "x").await;
-    let _silent = tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
+    let _idle_store_connection = tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
         .await
         .unwrap();
-    let _silent_web = tokio::net::TcpStream::connect(fixture.addr(Kind::Web))
+    let _idle_web_connection = tokio::net::TcpStream::connect(fixture.addr(Kind::Web))
         .await
         .unwrap();
 
@@ -126,8 +121,8 @@ async fn idle_connections_do_not_delay_shutdown() {
 
 #[tokio::test]
 async fn port_in_use_is_reported_with_its_flag() {
-    let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = taken.local_addr().unwrap();
+    let other_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = other_listener.local_addr().unwrap();
     let mut config = test_config();
     config.web.as_mut().unwrap().listen = addr;
 
@@ -183,34 +178,34 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
 async fn the_store_stays_reachable_until_web_requests_have_finished() {
     let node = TestBackend::echo("stored").await;
     let fixture = Fixture::with_nodes(&[&node]).await;
-    let site = fixture.addr(Kind::Web);
-    let store = fixture.addr(Kind::Node);
+    let web_addr = fixture.addr(Kind::Web);
+    let store_addr = fixture.addr(Kind::Node);
     let app = TestBackend::start(move |_| async move {
         // Call the store only after the shutdown has closed the web port.
-        while tokio::net::TcpStream::connect(site).await.is_ok() {
+        while tokio::net::TcpStream::connect(web_addr).await.is_ok() {
             tokio::task::yield_now().await;
         }
-        http::Response::new(full_body(send_http1(store, get_request("/")).await.1))
+        http::Response::new(full_body(http1_body(store_addr, get_request("/")).await))
     })
     .await;
     fixture.resolver.set("apps", [app.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let response = tokio::spawn(send_http1(site, get_request("/")));
+    let body = tokio::spawn(http1_body(web_addr, get_request("/")));
     fixture
         .wait_until(Kind::Web, "the request arrives", |_| {
             app.request_count() == 1
         })
         .await;
     assert!(fixture.balancer.shutdown().await);
-    assert_eq!(response.await.unwrap().1, "stored:");
+    assert_eq!(body.await.unwrap(), "stored:");
 }
 
 #[tokio::test]
 async fn a_request_right_after_the_start_waits_for_discovery() {
     let app = TestBackend::echo("app").await;
     let fixture = Fixture::start(test_config()).await;
-    let response = tokio::spawn(send_http1(fixture.addr(Kind::Web), get_request("/")));
+    let body = tokio::spawn(http1_body(fixture.addr(Kind::Web), get_request("/")));
     fixture
         .wait_until(Kind::Web, "the client connects", |pool| {
             pool.clients.as_ref().unwrap().connections == 1
@@ -218,7 +213,7 @@ async fn a_request_right_after_the_start_waits_for_discovery() {
         .await;
 
     fixture.resolver.set("apps", [app.addr]);
-    assert_eq!(response.await.unwrap().1, "app:");
+    assert_eq!(body.await.unwrap(), "app:");
 }
 
 #[tokio::test]

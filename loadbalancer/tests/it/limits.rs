@@ -21,7 +21,8 @@ async fn read_until_closed(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// A backend that answers calls of `path` only when there are permits.
+/// Starts a backend that answers one call of `path` for each permit added to the returned
+/// semaphore.
 async fn start_gated_backend(path: &'static str) -> (TestBackend, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
     let handler_gate = Arc::clone(&gate);
@@ -88,7 +89,7 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
 
     gate.add_permits(pending_calls.len());
     for call in pending_calls {
-        assert_eq!(call.await.unwrap().status, "0");
+        assert_eq!(call.await.unwrap().status, GRPC_OK);
     }
     assert_eq!(fixture.pool(Kind::Node).rejected, 2);
 }
@@ -103,7 +104,7 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
     fixture.wait_until_usable(Kind::Web, 1).await;
 
     let addr = fixture.addr(Kind::Web);
-    let busy = [(); 2].map(|()| tokio::spawn(send_http1(addr, get_request("/"))));
+    let pending_requests = [(); 2].map(|()| tokio::spawn(http1_status(addr, get_request("/"))));
     fixture
         .wait_until(Kind::Web, "two", |pool| pool.backends[0].in_flight == 2)
         .await;
@@ -115,19 +116,16 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
     );
 
     gate.add_permits(2);
-    for request in busy {
-        assert_eq!(request.await.unwrap().0.status(), 200);
+    for request in pending_requests {
+        assert_eq!(request.await.unwrap(), 200);
     }
 
     // Idle connections fill the limit too, but are closed to make room for a new one.
-    let _silent = [
+    let _idle_connections = [
         TcpStream::connect(addr).await.unwrap(),
         TcpStream::connect(addr).await.unwrap(),
     ];
-    assert_eq!(
-        send_http1(addr, get_request("/other")).await.0.status(),
-        200
-    );
+    assert_eq!(http1_status(addr, get_request("/other")).await, 200);
     assert_eq!(
         fixture
             .pool(Kind::Web)
@@ -154,9 +152,9 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
     let fixture = Fixture::with_nodes(&[&node]).await;
 
     let stalled_client = fixture.connect_http2().await;
-    let mut unread = Vec::new();
+    let mut unread_responses = Vec::new();
     for _ in 0..300 {
-        unread.push(
+        unread_responses.push(
             stalled_client
                 .send(grpc_request("/large", full_body("x")))
                 .await
@@ -173,7 +171,7 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
     // the client's window.
     let in_flight = fixture.pool(Kind::Node).backends[0].in_flight;
     assert!(
-        in_flight > unread.len() / 2,
+        in_flight > unread_responses.len() / 2,
         "{in_flight} requests are in progress"
     );
 }
@@ -184,9 +182,9 @@ async fn incomplete_request_head_times_out() {
     config.listener.first_timeout = Duration::from_millis(50);
     let fixture = Fixture::start(config).await;
 
-    for start in [&b""[..], b"PRI * HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
+    for partial_head in [&b""[..], b"PRI * HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
         let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
-        stream.write_all(start).await.unwrap();
+        stream.write_all(partial_head).await.unwrap();
         let response = read_until_closed(&mut stream).await;
         assert!(
             response.is_empty() || response.starts_with("HTTP/1.1 4"),
@@ -199,12 +197,12 @@ async fn incomplete_request_head_times_out() {
 async fn oversized_request_head_is_rejected() {
     let fixture = Fixture::start(test_config()).await;
     let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
-    let long = format!(
+    let oversized_head = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx-long: {}\r\n\r\n",
         "x".repeat(100_000)
     );
 
-    let _ = stream.write_all(long.as_bytes()).await;
+    let _ = stream.write_all(oversized_head.as_bytes()).await;
     let response = read_until_closed(&mut stream).await;
     // Closing with unread input resets the connection, which can discard the response.
     assert!(
@@ -222,7 +220,7 @@ async fn grpc_needs_http2_on_both_sides() {
         .await
         .call("/shop.Cart/Add", "x")
         .await;
-    // UNIMPLEMENTED, with the advice to announce the service with the protocol `grpc`.
+    // UNIMPLEMENTED, with the advice to register the service with the protocol `grpc`.
     assert_eq!((reply.status.as_str(), app.request_count()), ("12", 0));
     assert!(reply.message.ends_with("grpc"), "{}", reply.message);
 

@@ -24,9 +24,9 @@ async fn page_json_and_metrics_agree() {
     for _ in 0..6 {
         client.call("/etcdserverpb.KV/Put", "x").await;
     }
-    let stats = fixture.balancer.stats_addr();
+    let stats_addr = fixture.balancer.stats_addr();
 
-    let (response, page) = send_http1(stats, get_request("/")).await;
+    let (response, page) = send_http1(stats_addr, get_request("/")).await;
     assert_eq!(
         response.headers()["content-security-policy"],
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'"
@@ -45,16 +45,17 @@ async fn page_json_and_metrics_agree() {
         assert!(page.contains(part), "{part}: {page}");
     }
 
-    let (response, _) = send_http1(stats, get_request("/style.css")).await;
+    let (response, _) = send_http1(stats_addr, get_request("/style.css")).await;
     assert_eq!(response.headers()["content-type"], "text/css");
 
-    let (_, json) = send_http1(stats, get_request("/stats.json")).await;
+    let (_, json) = send_http1(stats_addr, get_request("/stats.json")).await;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    // The pool of nodes comes first, and then that of web apps.
     assert_eq!(json["pools"][0]["requests"], 6);
     assert_eq!(json["pools"][0]["backends"][0]["requests"], 3);
     assert_eq!(json["pools"][1]["backends"][0]["state"], "down");
 
-    let (_, metrics) = send_http1(stats, get_request("/metrics")).await;
+    let (_, metrics) = send_http1(stats_addr, get_request("/metrics")).await;
     for line in [
         "quorate_lb_requests_total{pool=\"node\"} 6".to_owned(),
         format!(
@@ -79,8 +80,8 @@ async fn page_json_and_metrics_agree() {
 #[tokio::test]
 async fn readyz_names_the_pools_without_backends() {
     let fixture = Fixture::start(test_config()).await;
-    let stats = fixture.balancer.stats_addr();
-    let (response, text) = send_http1(stats, get_request("/readyz")).await;
+    let stats_addr = fixture.balancer.stats_addr();
+    let (response, text) = send_http1(stats_addr, get_request("/readyz")).await;
     assert_eq!(
         (response.status().as_u16(), text.as_str()),
         (503, "no usable node backend\nno usable web backend\n")
@@ -91,21 +92,12 @@ async fn readyz_names_the_pools_without_backends() {
     fixture.resolver.set("apps", [backend.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
     fixture.wait_until_usable(Kind::Web, 1).await;
-    assert_eq!(
-        send_http1(stats, get_request("/readyz")).await.0.status(),
-        200
-    );
-    assert_eq!(
-        send_http1(stats, get_request("/healthz")).await.0.status(),
-        200
-    );
+    assert_eq!(http1_status(stats_addr, get_request("/readyz")).await, 200);
+    assert_eq!(http1_status(stats_addr, get_request("/healthz")).await, 200);
 
-    assert_eq!(
-        send_http1(stats, get_request("/nothing")).await.0.status(),
-        404
-    );
+    assert_eq!(http1_status(stats_addr, get_request("/nothing")).await, 404);
     let post = http::Request::post("/").body(full_body("x")).unwrap();
-    assert_eq!(send_http1(stats, post).await.0.status(), 405);
+    assert_eq!(http1_status(stats_addr, post).await, 405);
 }
 
 /// Waits until a JSON log has this many lines, and returns them.
@@ -127,7 +119,7 @@ async fn wait_for_log_lines(file: &Path, count: usize) -> Vec<serde_json::Value>
 
 #[tokio::test]
 async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
-    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let trace_id = "4bf92f3577b34da6a3ce929d0e0e4736";
     // Answers with the request ID that it received.
     let app = TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
         http::Response::new(full_body(
@@ -145,35 +137,37 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     fixture.resolver.set("apps", [app.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
+    // The trace ID of a request becomes its request ID.
     let mut request = get_request("/cart?item=1");
-    let parent = format!("00-{trace}-00f067aa0ba902b7-01");
+    let traceparent = format!("00-{trace_id}-00f067aa0ba902b7-01");
     request
         .headers_mut()
-        .insert("traceparent", parent.parse().unwrap());
+        .insert("traceparent", traceparent.parse().unwrap());
     let (response, body) = fixture.send_http1(Kind::Web, request).await;
     assert_eq!(
         (&*body, &response.headers()["x-request-id"]),
-        (trace, &trace.parse().unwrap())
+        (trace_id, &trace_id.parse().unwrap())
     );
 
+    // A request without a trace gets a generated ID.
     let (response, body) = fixture.send_http1(Kind::Web, get_request("/")).await;
-    let id = response.headers()["x-request-id"].to_str().unwrap();
-    assert_eq!(body, id);
+    let generated_id = response.headers()["x-request-id"].to_str().unwrap();
+    assert_eq!(body, generated_id);
 
     let logged = wait_for_log_lines(&file, 2).await;
     let first = &logged[0];
     for (field, value) in [
         ("path", serde_json::json!("/cart?item=1")),
         ("status", 200.into()),
-        ("bytes", trace.len().into()),
+        ("bytes", trace_id.len().into()),
         ("backend", app.addr.to_string().into()),
-        ("request_id", trace.into()),
+        ("request_id", trace_id.into()),
         ("client", "127.0.0.1".into()),
         ("complete", true.into()),
     ] {
         assert_eq!(first[field], value, "{field}: {first}");
     }
-    assert_eq!(logged[1]["request_id"], id);
+    assert_eq!(logged[1]["request_id"], generated_id);
 
     // As after a log rotation, the balancer must create the file again.
     std::fs::rename(&file, &moved).unwrap();
@@ -191,10 +185,9 @@ async fn a_request_that_fails_is_logged_with_its_last_backend() {
     let mut config = test_config();
     config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
     let fixture = Fixture::start(config).await;
-    let apps = [
-        start_closing_server().await.0,
-        start_closing_server().await.0,
-    ];
+    let (first_addr, _) = start_closing_server().await;
+    let (second_addr, _) = start_closing_server().await;
+    let apps = [first_addr, second_addr];
     fixture.resolver.set("apps", apps);
     fixture.wait_until_usable(Kind::Web, 2).await;
 

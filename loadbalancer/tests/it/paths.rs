@@ -1,14 +1,12 @@
 //! The path that is routed is the one that is forwarded.
-//!
-//! `send_http1` sends a request to the balancer's port for web apps or for nodes, and returns the
-//! head and the body of the response.
 
 use http::{Request, Response};
 use loadbalancer::Kind;
 
 use crate::support::*;
 
-/// A balancer with a folder at `/internal`. All other requests get their own target back.
+/// Starts a balancer that serves a directory at `/internal`. All other requests go to a backend
+/// that responds with the target it has received.
 async fn start_balancer() -> (Fixture, TestBackend, tempfile::TempDir) {
     let backend =
         TestBackend::start(async |request| Response::new(full_body(request.uri().to_string())))
@@ -44,19 +42,18 @@ async fn paths_are_normalized_before_they_are_routed() {
         ("/ids/a%2Fb%2E;v=1//c\\d?", "/ids/a%2Fb%2E;v=1//c\\d?"),
         ("/names/..%2Fann", "/names/..%2Fann"),
     ] {
-        let absolute = format!("http://balancer.test{target}");
+        let absolute_url = format!("http://balancer.test{target}");
         assert_eq!(
-            fixture.send_http1(Kind::Web, get_request(target)).await.1,
+            fixture.http1_body(Kind::Web, get_request(target)).await,
             expected
         );
         assert_eq!(
             fixture
-                .send_http1(Kind::Web, get_request(&absolute))
-                .await
-                .1,
+                .http1_body(Kind::Web, get_request(&absolute_url))
+                .await,
             expected
         );
-        let response = http2.send(get_request(&absolute)).await.unwrap();
+        let response = http2.send(get_request(&absolute_url)).await.unwrap();
         let body = http_body_util::BodyExt::collect(response.into_body()).await;
         assert_eq!(body.unwrap().to_bytes(), expected);
     }
@@ -65,12 +62,11 @@ async fn paths_are_normalized_before_they_are_routed() {
         .header("host", "a")
         .body(full_body(""))
         .unwrap();
-    assert_eq!(fixture.send_http1(Kind::Web, options_request).await.1, "*");
+    assert_eq!(fixture.http1_body(Kind::Web, options_request).await, "*");
     assert_eq!(
         fixture
-            .send_http1(Kind::Web, get_request("http://balancer.test?a"))
-            .await
-            .1,
+            .http1_body(Kind::Web, get_request("http://balancer.test?a"))
+            .await,
         "/?a"
     );
 }
@@ -78,14 +74,14 @@ async fn paths_are_normalized_before_they_are_routed() {
 #[tokio::test]
 async fn ambiguous_or_invalid_targets_are_rejected() {
     let (fixture, backend, _dir) = start_balancer().await;
-    let with_hosts = |hosts: &[&str]| {
+    let request_with_hosts = |hosts: &[&str]| {
         let request = hosts.iter().fold(Request::get("/"), |request, host| {
             request.header("host", *host)
         });
         request.body(full_body("")).unwrap()
     };
 
-    for (request, cause) in [
+    for (request, expected_error) in [
         (get_request("/public/..%2Finternal/a"), "ambiguous"),
         (get_request("/public/..\\internal/a"), "ambiguous"),
         (get_request("/public/..;/internal/a"), "ambiguous"),
@@ -93,14 +89,14 @@ async fn ambiguous_or_invalid_targets_are_rejected() {
         (get_request("*"), "begins with a slash"),
         (get_request("balancer.test:80"), "begins with a slash"),
         (get_request("http://ann@balancer.test/"), "Host"),
-        (with_hosts(&[]), "Host"),
-        (with_hosts(&["a.test", "b.test"]), "Host"),
-        (with_hosts(&["a.test/b"]), "Host"),
+        (request_with_hosts(&[]), "Host"),
+        (request_with_hosts(&["a.test", "b.test"]), "Host"),
+        (request_with_hosts(&["a.test/b"]), "Host"),
     ] {
         let target = request.uri().clone();
         let (response, text) = fixture.send_http1(Kind::Web, request).await;
         assert_eq!(response.status(), 400, "{target}");
-        assert!(text.contains(cause), "{target}: {text}");
+        assert!(text.contains(expected_error), "{target}: {text}");
     }
 
     assert_eq!(backend.request_count(), 0);
@@ -111,7 +107,7 @@ async fn paths_for_nodes_are_not_normalized() {
     let (fixture, _backend, _dir) = start_balancer().await;
     let target = "/v1/kv//a/../%2e%2e/./..%2f%61";
     assert_eq!(
-        fixture.send_http1(Kind::Node, get_request(target)).await.1,
+        fixture.http1_body(Kind::Node, get_request(target)).await,
         target
     );
 }

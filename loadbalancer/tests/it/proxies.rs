@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use kv_tls::testing::{Authority, Pair, Wanted};
+use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
 use kv_tls::{Flags, ServerFiles, ServerTls};
 use loadbalancer::cli::Options;
 use loadbalancer::{AccessLog, Balancer, Config, Format, Kind};
@@ -22,9 +22,9 @@ const FORWARDING_HEADERS: [(&str, &str); 8] = [
     ("x_forwarded-for", "192.0.2.3"),
 ];
 
-/// A balancer whose backend answers with the headers that describe the client, and lets them be
-/// cached.
-async fn start_balancer(config: Config, proxies: &[&str]) -> (Fixture, TestBackend) {
+/// Starts a balancer whose backend responds with the headers that describe the client, in a
+/// cacheable response.
+async fn start_balancer(config: Config, trusted_proxies: &[&str]) -> (Fixture, TestBackend) {
     let backend = TestBackend::start(async |request| {
         let headers = request.headers().iter();
         let lines = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
@@ -38,7 +38,10 @@ async fn start_balancer(config: Config, proxies: &[&str]) -> (Fixture, TestBacke
     .await;
 
     let mut options = Options::default();
-    options.trusted_proxies = proxies.iter().map(|range| range.parse().unwrap()).collect();
+    options.trusted_proxies = trusted_proxies
+        .iter()
+        .map(|range| range.parse().unwrap())
+        .collect();
     let resolver = FakeResolver::default();
     let balancer = Balancer::start_with(config, &options, Arc::new(resolver.clone()));
     let balancer = balancer.await.unwrap();
@@ -122,6 +125,7 @@ async fn a_trusted_proxy_names_the_client() {
 async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
     let (fixture, _backend) = start_balancer(test_config(), &["127.0.0.1"]).await;
 
+    // The requests are sent in order, and each is a hit if an earlier one had the same cache key.
     // Only responses from the cache have an `Age` header.
     for (name, value, is_hit) in [
         ("x-forwarded-for", "192.0.2.1", false),
@@ -147,8 +151,8 @@ async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
 #[tokio::test]
 async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let dir = tempfile::tempdir().unwrap();
-    let cert_options = Wanted::default();
-    let Pair { cert, key } = Authority::new(dir.path(), "ca").issue("balancer", cert_options);
+    let CertAndKey { cert, key } =
+        TestCa::new(dir.path(), "ca").issue("balancer", CertOptions::default());
     let files = ServerFiles {
         cert,
         key,
@@ -169,17 +173,15 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
 
     assert_eq!(
         fixture
-            .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
-            .await
-            .0
-            .status(),
+            .http1_status(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
+            .await,
         200
     );
 
-    let plain = request_with_headers(&[
+    let plain_http_request = request_with_headers(&[
         ("x-forwarded-proto", "http"),
         ("x-forwarded-host", "shop.test"),
     ]);
-    let (response, _) = fixture.send_http1(Kind::Web, plain).await;
+    let (response, _) = fixture.send_http1(Kind::Web, plain_http_request).await;
     assert_eq!(response.headers()["location"], "https://shop.test/");
 }

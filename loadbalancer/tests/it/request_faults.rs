@@ -2,7 +2,6 @@
 //!
 //! The balancer *ejects* a failing backend: it avoids it for a while, and then tries it again
 //! (`HalfOpen`). It finds web apps and nodes by resolving the names `apps` and `nodes`.
-//! `send_http1` and `send_and_time_out` return the head and the body of the response.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -13,8 +12,9 @@ use loadbalancer::{Kind, State};
 use crate::retry::start_closing_server;
 use crate::support::*;
 
-/// A server whose pages below `/slow`, `/error` and `/crash` fail in these ways.
-async fn start_faulty_site() -> TestBackend {
+/// Starts a backend that never responds below `/slow`, returns 500 below `/error`, and drops the
+/// connection below `/crash`.
+async fn start_faulty_backend() -> TestBackend {
     TestBackend::start(|request| async move {
         let status = match request.uri().path().split('/').nth(1) {
             Some("slow") => std::future::pending().await,
@@ -30,7 +30,7 @@ async fn start_faulty_site() -> TestBackend {
     .await
 }
 
-async fn start_balancer(kind: Kind, sites: &[TestBackend], ejection_time: Duration) -> Fixture {
+async fn start_balancer(kind: Kind, backends: &[TestBackend], ejection_time: Duration) -> Fixture {
     let mut config = test_config();
     config.limits.response_timeout = RESPONSE_TIMEOUT;
     // A single health check, because another one could time out when the clock skips ahead.
@@ -42,8 +42,8 @@ async fn start_balancer(kind: Kind, sites: &[TestBackend], ejection_time: Durati
     let name = if kind == Kind::Web { "apps" } else { "nodes" };
     fixture
         .resolver
-        .set(name, sites.iter().map(|site| site.addr));
-    fixture.wait_until_usable(kind, sites.len()).await;
+        .set(name, backends.iter().map(|backend| backend.addr));
+    fixture.wait_until_usable(kind, backends.len()).await;
     fixture
 }
 
@@ -51,39 +51,33 @@ const LONG_EJECTION: Duration = Duration::from_secs(600);
 
 #[tokio::test]
 async fn a_slow_page_runs_once_and_ejects_no_instance() {
-    let mut sites = [start_faulty_site().await, start_faulty_site().await];
-    // The balancer takes turns in the order of the addresses.
-    sites.sort_by_key(|site| site.addr);
-    let fixture = start_balancer(Kind::Web, &sites, LONG_EJECTION).await;
+    let mut backends = [start_faulty_backend().await, start_faulty_backend().await];
+    // Round-robin follows the order of the addresses.
+    backends.sort_by_key(|backend| backend.addr);
+    let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
 
-    // Six timeouts for each instance. Five that count against it would eject it.
-    for site in sites.iter().cycle().take(12) {
-        assert_eq!(
-            fixture
-                .send_and_time_out(site, get_request("/slow"))
-                .await
-                .0
-                .status(),
-            504
-        );
+    // Each backend times out six times. Five failures would eject it, if they all counted.
+    for backend in backends.iter().cycle().take(12) {
+        let (response, _) = fixture
+            .send_and_time_out(backend, get_request("/slow"))
+            .await;
+        assert_eq!(response.status(), 504);
     }
-    assert_eq!(sites.each_ref().map(TestBackend::request_count), [6, 6]);
+    assert_eq!(backends.each_ref().map(TestBackend::request_count), [6, 6]);
     assert_eq!(fixture.pool(Kind::Web).usable, 2);
 }
 
 #[tokio::test]
 async fn a_page_that_fails_everywhere_ejects_no_instance() {
-    let sites = [start_faulty_site().await, start_faulty_site().await];
-    let fixture = start_balancer(Kind::Web, &sites, LONG_EJECTION).await;
+    let backends = [start_faulty_backend().await, start_faulty_backend().await];
+    let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
 
     for (page, status) in [("error", 500), ("crash", 502)] {
         for id in 0..12 {
             assert_eq!(
                 fixture
-                    .send_http1(Kind::Web, get_request(&format!("/{page}/{id}")))
-                    .await
-                    .0
-                    .status(),
+                    .http1_status(Kind::Web, get_request(&format!("/{page}/{id}")))
+                    .await,
                 status
             );
         }
@@ -100,14 +94,7 @@ async fn read_that_crashes_its_server_is_retried_only_once() {
         .set("apps", servers.iter().map(|(addr, _)| *addr));
     fixture.wait_until_usable(Kind::Web, 4).await;
 
-    assert_eq!(
-        fixture
-            .send_http1(Kind::Web, get_request("/"))
-            .await
-            .0
-            .status(),
-        502
-    );
+    assert_eq!(fixture.http1_status(Kind::Web, get_request("/")).await, 502);
     assert_eq!(
         servers
             .iter()
@@ -119,45 +106,43 @@ async fn read_that_crashes_its_server_is_retried_only_once() {
 
 #[tokio::test]
 async fn error_responses_do_not_eject_a_node() {
-    let nodes = [start_faulty_site().await];
+    let nodes = [start_faulty_backend().await];
     let fixture = start_balancer(Kind::Node, &nodes, LONG_EJECTION).await;
 
     // More than the five failures that eject a web app, each on another page.
     for page in 'a'..='f' {
         assert_eq!(
             fixture
-                .send_http1(Kind::Node, get_request(&format!("/error/{page}")))
-                .await
-                .0
-                .status(),
+                .http1_status(Kind::Node, get_request(&format!("/error/{page}")))
+                .await,
             500
         );
     }
     assert_eq!(fixture.pool(Kind::Node).backends[0].state, State::Up);
 }
 
-async fn assert_recovery_after_five_timeouts(ejection_time: Duration, state: State) {
-    let sites = [start_faulty_site().await];
-    let fixture = start_balancer(Kind::Web, &sites, ejection_time).await;
+/// Makes the only backend time out five times, waits until it is in `state_before_recovery`, and
+/// checks that one successful request marks it as up again.
+async fn assert_recovery_after_five_timeouts(
+    ejection_time: Duration,
+    state_before_recovery: State,
+) {
+    let backends = [start_faulty_backend().await];
+    let fixture = start_balancer(Kind::Web, &backends, ejection_time).await;
 
     // Each request is for another page, because repeated failures of one page count only once.
     for page in 'a'..='e' {
         fixture
-            .send_and_time_out(&sites[0], get_request(&format!("/slow/{page}")))
+            .send_and_time_out(&backends[0], get_request(&format!("/slow/{page}")))
             .await;
     }
     fixture
-        .wait_until(Kind::Web, "ejected", |pool| pool.backends[0].state == state)
+        .wait_until(Kind::Web, "ejected", |pool| {
+            pool.backends[0].state == state_before_recovery
+        })
         .await;
 
-    assert_eq!(
-        fixture
-            .send_http1(Kind::Web, get_request("/"))
-            .await
-            .0
-            .status(),
-        200
-    );
+    assert_eq!(fixture.http1_status(Kind::Web, get_request("/")).await, 200);
     assert_eq!(fixture.pool(Kind::Web).backends[0].state, State::Up);
 }
 
@@ -173,13 +158,14 @@ async fn an_instance_that_has_recovered_is_used_again_after_a_trial() {
 
 #[tokio::test]
 async fn the_circuit_opens_if_no_instance_accepts_connections() {
-    for (ejection_time, state, metric) in [
+    // The metrics report a pool whose backends are all ejected as an open circuit breaker.
+    for (ejection_time, state, circuit_state) in [
         (LONG_EJECTION, State::Ejected, "open"),
         (Duration::from_millis(50), State::HalfOpen, "half_open"),
     ] {
-        let sites = [start_faulty_site().await];
-        let fixture = start_balancer(Kind::Web, &sites, ejection_time).await;
-        sites[0].kill();
+        let backends = [start_faulty_backend().await];
+        let fixture = start_balancer(Kind::Web, &backends, ejection_time).await;
+        backends[0].kill();
 
         let (response, _) = fixture.send_http1(Kind::Web, get_request("/")).await;
         assert_eq!(response.status(), 503);
@@ -190,7 +176,9 @@ async fn the_circuit_opens_if_no_instance_accepts_connections() {
             .await;
         let (_, metrics) = send_http1(fixture.balancer.stats_addr(), get_request("/metrics")).await;
         assert!(
-            metrics.contains(&format!("quorate_lb_circuit_{metric}{{pool=\"web\"}} 1")),
+            metrics.contains(&format!(
+                "quorate_lb_circuit_{circuit_state}{{pool=\"web\"}} 1"
+            )),
             "{metrics}"
         );
     }

@@ -1,8 +1,7 @@
 //! Forms that are safe to send twice, and the error pages that browsers get.
 //!
 //! An instance is *frozen* if it stops answering health checks. It is *concurrent* if it declares
-//! that slow requests never delay those checks. `send_http1` returns the head and the body of the
-//! response.
+//! that slow requests never delay those checks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,7 +16,7 @@ use crate::retry::start_closing_server;
 use crate::support::*;
 
 /// A target that declares its form safe to resend. A resent form is marked with `again=1`.
-const RESENDABLE: &str = "/names?quorate-resend=again";
+const RESENDABLE_TARGET: &str = "/names?quorate-resend=again";
 
 fn form_request(target: &str, body: &'static str) -> Request<Body> {
     Request::post(target)
@@ -40,11 +39,11 @@ async fn start_echo_backend() -> TestBackend {
 
 #[tokio::test]
 async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
-    let (broken, _) = start_closing_server().await;
+    let (closing_addr, _) = start_closing_server().await;
     let healthy = start_echo_backend().await;
     let fixture = Fixture::start(test_config()).await;
-    fixture.resolver.set("apps", [broken, healthy.addr]);
-    fixture.resolver.set("nodes", [broken, healthy.addr]);
+    fixture.resolver.set("apps", [closing_addr, healthy.addr]);
+    fixture.resolver.set("nodes", [closing_addr, healthy.addr]);
     fixture.wait_until_usable(Kind::Web, 2).await;
     fixture.wait_until_usable(Kind::Node, 2).await;
 
@@ -53,12 +52,11 @@ async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
     for _ in 0..2 {
         received.push(
             fixture
-                .send_http1(Kind::Web, form_request(RESENDABLE, "a=b"))
-                .await
-                .1,
+                .http1_body(Kind::Web, form_request(RESENDABLE_TARGET, "a=b"))
+                .await,
         );
         fixture
-            .send_http1(Kind::Node, form_request(RESENDABLE, "a=b"))
+            .send_http1(Kind::Node, form_request(RESENDABLE_TARGET, "a=b"))
             .await;
     }
 
@@ -66,8 +64,8 @@ async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
     assert_eq!(
         received,
         [
-            format!("{RESENDABLE} a=b"),
-            format!("{RESENDABLE}&again=1 a=b")
+            format!("{RESENDABLE_TARGET} a=b"),
+            format!("{RESENDABLE_TARGET}&again=1 a=b")
         ]
     );
     let unknown_outcomes = fixture.pool(Kind::Node).broken;
@@ -77,8 +75,9 @@ async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
     );
 }
 
-/// The response to a form whose instance misses its health checks, and responds only long after it
-/// was marked down.
+/// Sends a form to an instance that then freezes, and returns the body that the client gets. That
+/// is "late" if the balancer has waited for the frozen instance, and the echo of the form if it has
+/// resent it to the healthy one.
 async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     let resume = Arc::new(Notify::new());
     let resumed = Arc::clone(&resume);
@@ -101,7 +100,7 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     fixture.resolver.set("apps", [frozen.addr, healthy.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
-    let response = tokio::spawn(send_http1(
+    let response = tokio::spawn(http1_body(
         fixture.addr(Kind::Web),
         form_request(target, "a=b"),
     ));
@@ -129,33 +128,33 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
         .await;
 
     resume.notify_one();
-    response.await.unwrap().1
+    response.await.unwrap()
 }
 
 #[tokio::test]
 async fn only_resendable_forms_are_retried_and_only_if_the_frozen_instance_is_concurrent() {
-    let (resent, not_resendable, single_worker) = tokio::join!(
-        response_after_freeze(RESENDABLE, true),
-        response_after_freeze("/names", true),
-        response_after_freeze(RESENDABLE, false),
+    let (concurrent, sequential) = (true, false);
+    let (resent, not_resendable, not_concurrent) = tokio::join!(
+        response_after_freeze(RESENDABLE_TARGET, concurrent),
+        response_after_freeze("/names", concurrent),
+        response_after_freeze(RESENDABLE_TARGET, sequential),
     );
-    assert_eq!(resent, format!("{RESENDABLE}&again=1 a=b"));
-    assert_eq!([not_resendable, single_worker], ["late", "late"]);
+    assert_eq!(resent, format!("{RESENDABLE_TARGET}&again=1 a=b"));
+    assert_eq!([not_resendable, not_concurrent], ["late", "late"]);
 }
 
 #[tokio::test]
 async fn error_page_resends_only_resendable_same_site_forms() {
     let fixture = Fixture::start(test_config()).await;
-    fixture
-        .resolver
-        .set("apps", [start_closing_server().await.0]);
+    let (addr, _) = start_closing_server().await;
+    fixture.resolver.set("apps", [addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
     // The field's value is `"><b> ö+&`, which the page must decode and then escape for HTML.
     let (_, page) = fixture
         .send_http1(
             Kind::Web,
-            form_request(RESENDABLE, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"),
+            form_request(RESENDABLE_TARGET, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"),
         )
         .await;
     assert!(
@@ -167,7 +166,7 @@ async fn error_page_resends_only_resendable_same_site_forms() {
         "{page}"
     );
 
-    let mut cross_site = form_request(RESENDABLE, "a=b");
+    let mut cross_site = form_request(RESENDABLE_TARGET, "a=b");
     cross_site
         .headers_mut()
         .insert("sec-fetch-site", "cross-site".parse().unwrap());
@@ -176,7 +175,7 @@ async fn error_page_resends_only_resendable_same_site_forms() {
     for request in [
         cross_site,
         form_request("/names", "a=b"),
-        form_request(RESENDABLE, "a=%FF"),
+        form_request(RESENDABLE_TARGET, "a=%FF"),
     ] {
         let (_, page) = fixture.send_http1(Kind::Web, request).await;
         assert!(

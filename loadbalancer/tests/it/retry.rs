@@ -3,7 +3,6 @@
 //! A `Fixture` is a running balancer. It finds its storage nodes (`Kind::Node`) by resolving the
 //! name `nodes`, and its web apps (`Kind::Web`) by resolving `apps`. An echo backend responds with
 //! its name and the request body. An ejected backend is avoided for a while after failures.
-//! The gRPC status "0" is `OK`, and "14" is `UNAVAILABLE`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -20,7 +19,8 @@ use crate::support::*;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
-const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibly due to connection lost";
+const UNKNOWN_OUTCOME_MESSAGE: &str =
+    "etcdserver: request timed out, possibly due to connection lost";
 
 const READY_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -61,7 +61,7 @@ async fn refused_connection_is_retried_on_another_backend() {
         let reply = client.call(PUT, body.clone()).await;
         assert_eq!(
             (reply.status.as_str(), reply.body.len()),
-            ("0", "alive:".len() + body.len())
+            (GRPC_OK, "alive:".len() + body.len())
         );
         assert!(reply.body.ends_with(&body));
     }
@@ -70,7 +70,7 @@ async fn refused_connection_is_retried_on_another_backend() {
         .header("host", "a")
         .body(full_body("form"))
         .unwrap();
-    assert_eq!(fixture.send_http1(Kind::Web, request).await.1, "alive:form");
+    assert_eq!(fixture.http1_body(Kind::Web, request).await, "alive:form");
 
     assert_eq!((dead.request_count(), alive.request_count()), (0, 5));
     let snapshot = fixture.backend(Kind::Node, dead.addr).unwrap();
@@ -115,9 +115,10 @@ async fn close_after_request(
     counter: Arc<AtomicUsize>,
     go_away: Option<&'static [u8]>,
 ) {
-    let mut head = [0u8; 4];
-    stream.read_exact(&mut head).await.unwrap();
-    let is_http1 = head != *b"PRI ";
+    // HTTP/2 begins with a preface of 24 bytes, and a health check with `GET /readyz`.
+    let mut first_bytes = [0u8; 4];
+    stream.read_exact(&mut first_bytes).await.unwrap();
+    let is_http1 = first_bytes != *b"PRI ";
     if is_http1 {
         let mut rest = vec![0; 10_000];
         let len = stream.read(&mut rest).await.unwrap();
@@ -133,18 +134,20 @@ async fn close_after_request(
     stream.read_exact(&mut rest_of_preface).await.unwrap();
     stream.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
 
-    let headers = loop {
-        // A frame header starts with the length (3 bytes) and the type.
-        let mut frame = [0u8; 9];
-        stream.read_exact(&mut frame).await.unwrap();
-        let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
+    let hpack_headers = loop {
+        let mut frame_header = [0u8; 9];
+        stream.read_exact(&mut frame_header).await.unwrap();
+        let [len_high, len_middle, len_low, frame_type, ..] = frame_header;
+        let len = u32::from_be_bytes([0, len_high, len_middle, len_low]) as usize;
         let mut payload = vec![0; len];
         stream.read_exact(&mut payload).await.unwrap();
-        if frame[3] == HEADERS_FRAME_TYPE {
+        if frame_type == HEADERS_FRAME_TYPE {
             break payload;
         }
     };
-    if !headers.windows(6).any(|window| window == b"Status") {
+    // Calls of the `Status` method are not counted.
+    let is_status_call = hpack_headers.windows(6).any(|window| window == b"Status");
+    if !is_status_call {
         counter.fetch_add(1, SeqCst);
     }
 
@@ -173,46 +176,48 @@ async fn start_with_closing_and_healthy_backend() -> (Fixture, Arc<AtomicUsize>,
 
 #[tokio::test]
 async fn a_write_whose_connection_broke_is_not_sent_twice() {
-    let (fixture, closed_requests, good) = start_with_closing_and_healthy_backend().await;
+    let (fixture, requests_to_closing_backend, good) =
+        start_with_closing_and_healthy_backend().await;
     let client = fixture.connect_http2().await;
 
-    let mut unknown = 0;
+    let mut unknown_outcomes = 0;
     for _ in 0..10 {
         let reply = client.call(PUT, "x").await;
         match reply.status.as_str() {
-            "0" => {}
-            "14" => {
-                assert_eq!(reply.message, UNKNOWN_OUTCOME);
-                unknown += 1;
+            GRPC_OK => {}
+            GRPC_UNAVAILABLE => {
+                assert_eq!(reply.message, UNKNOWN_OUTCOME_MESSAGE);
+                unknown_outcomes += 1;
             }
             other => panic!("{other}"),
         }
     }
 
-    assert_eq!((unknown, good.request_count()), (5, 5));
+    assert_eq!((unknown_outcomes, good.request_count()), (5, 5));
     let counted_as_unknown = fixture.pool(Kind::Node).broken;
     assert_eq!(counted_as_unknown, 5);
-    assert!(closed_requests.load(SeqCst) > 0);
+    assert!(requests_to_closing_backend.load(SeqCst) > 0);
 }
 
 #[tokio::test]
 async fn read_on_a_broken_connection_is_retried_on_another_backend() {
-    let (fixture, closed_requests, good) = start_with_closing_and_healthy_backend().await;
+    let (fixture, requests_to_closing_backend, good) =
+        start_with_closing_and_healthy_backend().await;
     let client = fixture.connect_http2().await;
 
     for _ in 0..10 {
         let reply = client.call(RANGE, "key").await;
         assert_eq!(
             (reply.status.as_str(), &reply.body[..]),
-            ("0", &b"good:key"[..])
+            (GRPC_OK, &b"good:key"[..])
         );
     }
     assert_eq!(good.request_count(), 10);
-    assert!(closed_requests.load(SeqCst) > 0);
+    assert!(requests_to_closing_backend.load(SeqCst) > 0);
 
     for _ in 0..4 {
         assert_eq!(
-            fixture.send_http1(Kind::Web, get_request("/")).await.1,
+            fixture.http1_body(Kind::Web, get_request("/")).await,
             "good:"
         );
     }
@@ -292,7 +297,7 @@ async fn refused_stream_is_retried_with_its_body() {
         let reply = client.call(PUT, body.clone()).await;
         assert_eq!(
             (reply.status.as_str(), reply.body.len()),
-            ("0", "good:".len() + body.len()),
+            (GRPC_OK, "good:".len() + body.len()),
             "{reply:?}"
         );
     }
@@ -312,7 +317,7 @@ async fn without_backends_requests_are_reported_as_not_executed() {
         let reply = fixture.connect_http2().await.call(PUT, "x").await;
         assert_eq!(
             (reply.status.as_str(), reply.message.as_str()),
-            ("14", text)
+            (GRPC_UNAVAILABLE, text)
         );
 
         let (response, body) = fixture
@@ -327,7 +332,7 @@ async fn without_backends_requests_are_reported_as_not_executed() {
     };
 
     // First the pool is empty, and then it has only backends that refuse connections. Both cases
-    // get the same error, with the gRPC status 14 (UNAVAILABLE).
+    // get the same error.
     let text = "no storage node could take the request: it was not executed";
     assert_not_executed(text).await;
 
@@ -342,8 +347,9 @@ async fn without_backends_requests_are_reported_as_not_executed() {
         })
         .await;
     assert_not_executed(text).await;
+    let requests_while_all_down = fixture.pool(Kind::Node).all_down_picks;
     assert!(
-        fixture.pool(Kind::Node).all_down_picks > 0,
+        requests_while_all_down > 0,
         "backends that are down are tried as well"
     );
 }
@@ -382,14 +388,7 @@ async fn a_failing_backend_is_ejected_and_comes_back() {
     );
 
     for _ in 0..4 {
-        assert_eq!(
-            fixture
-                .send_http1(Kind::Web, get_request("/"))
-                .await
-                .0
-                .status(),
-            200
-        );
+        assert_eq!(fixture.http1_status(Kind::Web, get_request("/")).await, 200);
     }
     assert_eq!((bad.request_count(), good.request_count()), (5, 9));
 
@@ -397,10 +396,7 @@ async fn a_failing_backend_is_ejected_and_comes_back() {
     // the ejection.
     is_failing.store(false, SeqCst);
     good.kill();
-    assert_eq!(
-        fixture.send_http1(Kind::Web, get_request("/")).await.1,
-        "bad"
-    );
+    assert_eq!(fixture.http1_body(Kind::Web, get_request("/")).await, "bad");
     assert_eq!(
         fixture.backend(Kind::Web, bad.addr).unwrap().state,
         State::Up
@@ -457,7 +453,7 @@ async fn health_checks_mark_a_backend_down_and_up() {
 async fn nodes_are_tried_even_if_none_is_ready() {
     let node = TestBackend::start(|_| async {
         let status_headers = [
-            ("grpc-status", "14"),
+            ("grpc-status", GRPC_UNAVAILABLE),
             ("grpc-message", "etcdserver: no leader"),
         ];
         let mut response = Response::new(full_body(""));
@@ -482,7 +478,7 @@ async fn nodes_are_tried_even_if_none_is_ready() {
     let reply = fixture.connect_http2().await.call(PUT, "x").await;
     assert_eq!(
         (reply.status.as_str(), reply.message.as_str()),
-        ("14", "etcdserver: no leader")
+        (GRPC_UNAVAILABLE, "etcdserver: no leader")
     );
 }
 
@@ -532,7 +528,10 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
             &response_trailers["grpc-status"],
             &response_trailers["grpc-message"]
         ),
-        (&"14".parse().unwrap(), &UNKNOWN_OUTCOME.parse().unwrap())
+        (
+            &GRPC_UNAVAILABLE.parse().unwrap(),
+            &UNKNOWN_OUTCOME_MESSAGE.parse().unwrap()
+        )
     );
 }
 
@@ -570,9 +569,10 @@ pub(crate) async fn start_freezable_node()
         while let Ok((mut stream, _)) = listener.accept().await {
             let frozen = frozen.clone();
             tokio::spawn(async move {
-                let mut head = [0u8; 3];
-                while stream.peek(&mut head).await.unwrap() < 3 {}
-                if head == *b"GET" && !*frozen.borrow() {
+                let mut first_bytes = [0u8; 3];
+                while stream.peek(&mut first_bytes).await.unwrap() < 3 {}
+                let is_health_check = first_bytes == *b"GET";
+                if is_health_check && !*frozen.borrow() {
                     stream.write_all(READY_RESPONSE).await.unwrap();
                     return;
                 }
@@ -600,7 +600,7 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
 
     let client = fixture.connect_http2().await;
     // Round-robin sends two of the four calls to the node that never answers. A write that is stuck
-    // there may have been executed, so it fails with status 14 (UNAVAILABLE).
+    // there may have been executed, so it fails with UNAVAILABLE.
     let calls = [RANGE, RANGE, PUT, PUT].map(|path| {
         let client = client.clone();
         tokio::spawn(async move { client.call(path, "key").await })
@@ -625,15 +625,23 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
 
     assert_eq!(
         statuses[..2],
-        ["0", "0"],
+        [GRPC_OK, GRPC_OK],
         "reads are retried on the other node"
     );
-    let mut writes = statuses[2..].to_vec();
-    writes.sort();
-    assert!(writes.iter().all(|status| status == "0" || status == "14"));
+    let mut write_statuses = statuses[2..].to_vec();
+    write_statuses.sort();
+    assert!(
+        write_statuses
+            .iter()
+            .all(|status| status == GRPC_OK || status == GRPC_UNAVAILABLE)
+    );
     // Each of the four calls has either reached the healthy node once, or failed as a write.
     assert_eq!(
-        good.request_count() + writes.iter().filter(|status| *status == "14").count(),
+        good.request_count()
+            + write_statuses
+                .iter()
+                .filter(|status| *status == GRPC_UNAVAILABLE)
+                .count(),
         4
     );
 }
@@ -656,9 +664,10 @@ async fn forwarding_loop_returns_508() {
 
 /// Responds to a health check, which uses HTTP/1. Returns whether this was one.
 pub(crate) async fn try_serve_health_check(stream: &mut TcpStream) -> bool {
-    let mut start = [0u8; 3];
-    while stream.peek(&mut start).await.unwrap() < 3 {}
-    if start == *b"PRI" {
+    let mut first_bytes = [0u8; 3];
+    while stream.peek(&mut first_bytes).await.unwrap() < 3 {}
+    let is_http2_preface = first_bytes == *b"PRI";
+    if is_http2_preface {
         return false;
     }
 
@@ -666,8 +675,8 @@ pub(crate) async fn try_serve_health_check(stream: &mut TcpStream) -> bool {
     true
 }
 
-/// A server can end a connection for new requests while earlier ones continue. This one does so
-/// after each request.
+/// With GOAWAY, a server refuses new requests on a connection while earlier ones continue. This
+/// server sends it after each put.
 #[tokio::test]
 async fn a_connection_that_takes_no_more_requests_is_replaced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! Test backends, clients, and a balancer with short intervals and names that tests can change.
+//! Test backends, clients, and a balancer with short intervals and a fake DNS resolver.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -29,6 +29,10 @@ type Handler = Arc<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body
 /// Timeout for everything that a test waits for.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Values of `grpc-status`.
+pub(crate) const GRPC_OK: &str = "0";
+pub(crate) const GRPC_UNAVAILABLE: &str = "14";
+
 pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).boxed_unsync()
 }
@@ -44,7 +48,7 @@ pub(crate) fn grpc_trailers(status: &'static str) -> HeaderMap {
 pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
     let frames = [
         Ok(Frame::data(data.into())),
-        Ok(Frame::trailers(grpc_trailers("0"))),
+        Ok(Frame::trailers(grpc_trailers(GRPC_OK))),
     ];
     let body = StreamBody::new(futures::stream::iter(frames)).boxed_unsync();
     Response::builder()
@@ -63,7 +67,7 @@ pub(crate) fn grpc_frame(message: &impl prost::Message) -> Bytes {
     out.freeze()
 }
 
-/// In place of a status: no response.
+/// A value of `readyz_status` with which health checks get no response.
 pub(crate) const NO_RESPONSE: u16 = 0;
 
 /// A server behind the balancer. Requests for /readyz get `readyz_status`. They are not counted,
@@ -253,15 +257,16 @@ impl Resolve for FakeResolver {
     }
 }
 
-/// A configuration with short intervals. Its seeds are the host names `nodes` and `apps`.
+/// A configuration with short intervals. The balancer finds its backends by resolving the host
+/// names `nodes` and `apps`.
 pub(crate) fn test_config() -> Config {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
     // The port has no effect, because `FakeResolver` has complete addresses for these names.
     let default_port = 1;
-    let pool = |flag, name: &str| PoolConfig {
+    let pool_config = |flag, host: &str| PoolConfig {
         flag,
         listen: any_port,
-        seeds: vec![Seed::parse(name, default_port).unwrap()],
+        seeds: vec![Seed::parse(host, default_port).unwrap()],
         service: None,
         has_routes: false,
         tls: None,
@@ -269,8 +274,8 @@ pub(crate) fn test_config() -> Config {
     };
 
     Config {
-        nodes: Some(pool("--listen-client", "nodes")),
-        web: Some(pool("--listen-http", "apps")),
+        nodes: Some(pool_config("--listen-client", "nodes")),
+        web: Some(pool_config("--listen-http", "apps")),
         stats: any_port,
         redirect: None,
         discovery_interval: Duration::from_millis(20),
@@ -392,6 +397,16 @@ impl Fixture {
         send_http1(self.addr(kind), request).await
     }
 
+    /// Like [`Self::send_http1`], but returns only the body of the response.
+    pub(crate) async fn http1_body(&self, kind: Kind, request: Request<Body>) -> String {
+        http1_body(self.addr(kind), request).await
+    }
+
+    /// Like [`Self::send_http1`], but returns only the status of the response.
+    pub(crate) async fn http1_status(&self, kind: Kind, request: Request<Body>) -> StatusCode {
+        http1_status(self.addr(kind), request).await
+    }
+
     /// Sends a request to a web app that does not respond. Once it has arrived there, the clock
     /// skips [`RESPONSE_TIMEOUT`].
     pub(crate) async fn send_and_time_out(
@@ -409,7 +424,8 @@ impl Fixture {
             tokio::time::advance(RESPONSE_TIMEOUT).await;
             tokio::time::resume();
         };
-        tokio::join!(self.send_http1(Kind::Web, request), advance_clock).0
+        let (response, ()) = tokio::join!(self.send_http1(Kind::Web, request), advance_clock);
+        response
     }
 }
 
@@ -436,6 +452,18 @@ pub(crate) async fn send_http1(addr: SocketAddr, request: Request<Body>) -> (Res
         Response::from_parts(parts, ()),
         String::from_utf8(body.to_vec()).unwrap(),
     )
+}
+
+/// Like [`send_http1`], but returns only the body of the response.
+pub(crate) async fn http1_body(addr: SocketAddr, request: Request<Body>) -> String {
+    let (_, body) = send_http1(addr, request).await;
+    body
+}
+
+/// Like [`send_http1`], but returns only the status of the response.
+pub(crate) async fn http1_status(addr: SocketAddr, request: Request<Body>) -> StatusCode {
+    let (head, _) = send_http1(addr, request).await;
+    head.status()
 }
 
 pub(crate) fn get_request(path: &str) -> Request<Body> {

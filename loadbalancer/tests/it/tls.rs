@@ -1,15 +1,13 @@
 //! TLS for connections to backends and from clients.
 //!
-//! `Authority` is a test CA. `Wanted` describes a certificate to issue, by default one for
-//! localhost, and a `Pair` has the files of the certificate and its key. A seed is a host and port
-//! from which the balancer discovers backends.
+//! A seed is a host and port from which the balancer discovers backends.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_tls::testing::{Authority, Pair, Wanted};
+use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
 use kv_tls::{
     Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls,
 };
@@ -17,7 +15,7 @@ use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Fixture, TIMEOUT, TestBackend, full_body, get_request, test_config};
+use crate::support::{Fixture, GRPC_OK, TIMEOUT, TestBackend, full_body, get_request, test_config};
 
 /// The port of a seed whose URL has none.
 const DEFAULT_PORT: u16 = 1;
@@ -29,7 +27,8 @@ const FLAGS: Flags = Flags {
     client_auth: "",
 };
 
-fn server_tls(Pair { cert, key }: Pair, trusted_ca: Option<PathBuf>) -> ServerTls {
+/// With `trusted_ca`, clients need a certificate that this CA has signed.
+fn server_tls(CertAndKey { cert, key }: CertAndKey, trusted_ca: Option<PathBuf>) -> ServerTls {
     ServerTls::load(ServerFiles {
         cert,
         key,
@@ -41,12 +40,13 @@ fn server_tls(Pair { cert, key }: Pair, trusted_ca: Option<PathBuf>) -> ServerTl
     .unwrap()
 }
 
-fn client_tls(ca: &Authority, pair: Option<Pair>) -> ClientTls {
+/// Trusts `ca`, and presents `client_cert` if there is one.
+fn client_tls(ca: &TestCa, client_cert: Option<CertAndKey>) -> ClientTls {
     let files = ClientFiles {
         ca: Some(ca.cert()),
         allowed: Allowed::default(),
-        cert: pair.as_ref().map(|pair| pair.cert.clone()),
-        key: pair.map(|pair| pair.key),
+        cert: client_cert.as_ref().map(|pair| pair.cert.clone()),
+        key: client_cert.map(|pair| pair.key),
         insecure_skip_verify: false,
         flags: FLAGS,
     };
@@ -78,45 +78,47 @@ async fn start_tls_proxy(backend: &TestBackend, tls: ServerTls) -> SocketAddr {
 #[tokio::test]
 async fn certificates_of_backends_must_match_their_names() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
-    let good = ca.issue(
+    let ca = TestCa::new(dir.path(), "ca");
+    let matching_cert = ca.issue(
         "good",
-        Wanted {
+        CertOptions {
             host: Some("nodes"),
-            ..Wanted::default()
+            ..CertOptions::default()
         },
     );
-    let other = ca.issue(
+    let mismatched_cert = ca.issue(
         "other",
-        Wanted {
+        CertOptions {
             host: Some("elsewhere"),
-            ..Wanted::default()
+            ..CertOptions::default()
         },
     );
-    let balancer = ca.issue("balancer", Wanted::default());
+    let balancer_cert = ca.issue("balancer", CertOptions::default());
 
     let backend = TestBackend::echo("a").await;
     let wrong_host = TestBackend::echo("b").await;
-    let good = start_tls_proxy(&backend, server_tls(good, Some(ca.cert()))).await;
-    let other = start_tls_proxy(&wrong_host, server_tls(other, None)).await;
+    let matching_addr = start_tls_proxy(&backend, server_tls(matching_cert, Some(ca.cert()))).await;
+    let mismatched_addr = start_tls_proxy(&wrong_host, server_tls(mismatched_cert, None)).await;
 
     let mut config = test_config();
-    config.backend_tls = Some(client_tls(&ca, Some(balancer)));
+    config.backend_tls = Some(client_tls(&ca, Some(balancer_cert)));
     for pool in [&mut config.nodes, &mut config.web].into_iter().flatten() {
         pool.seeds = vec![Seed::parse("https://nodes", DEFAULT_PORT).unwrap()];
     }
     let fixture = Fixture::start(config).await;
-    fixture.resolver.set("nodes", [good, other]);
+    fixture
+        .resolver
+        .set("nodes", [matching_addr, mismatched_addr]);
 
     for kind in [Kind::Node, Kind::Web] {
         fixture.wait_until_usable(kind, 1).await;
         fixture
             .wait_until(kind, "the reason", |pool| {
-                let wrong_host = pool
+                let mismatched = pool
                     .backends
                     .iter()
-                    .find(|snapshot| snapshot.address == other.to_string());
-                wrong_host
+                    .find(|snapshot| snapshot.address == mismatched_addr.to_string());
+                mismatched
                     .is_some_and(|snapshot| format!("{snapshot:?}").contains("for another host"))
             })
             .await;
@@ -127,18 +129,18 @@ async fn certificates_of_backends_must_match_their_names() {
         .await
         .call("/etcdserverpb.KV/Put", "x")
         .await;
-    assert_eq!((reply.status.as_str(), &reply.body[..]), ("0", &b"a:x"[..]));
     assert_eq!(
-        fixture.send_http1(Kind::Web, get_request("/")).await.1,
-        "a:"
+        (reply.status.as_str(), &reply.body[..]),
+        (GRPC_OK, &b"a:x"[..])
     );
+    assert_eq!(fixture.http1_body(Kind::Web, get_request("/")).await, "a:");
     assert_eq!(wrong_host.request_count(), 0);
 }
 
 #[tokio::test]
 async fn tls_listener_serves_https_and_redirects_plain_http() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
+    let ca = TestCa::new(dir.path(), "ca");
     let backend = TestBackend::start(|request| async move {
         let proto = request.headers()["x-forwarded-proto"].clone();
         http::Response::new(full_body(proto.as_bytes().to_vec()))
@@ -146,7 +148,7 @@ async fn tls_listener_serves_https_and_redirects_plain_http() {
     .await;
 
     let mut config = test_config();
-    let tls = server_tls(ca.issue("balancer", Wanted::default()), None);
+    let tls = server_tls(ca.issue("balancer", CertOptions::default()), None);
     config.web.as_mut().unwrap().tls = Some(tls);
     let fixture = Fixture::start(config).await;
     fixture.resolver.set("apps", [backend.addr]);
@@ -192,7 +194,8 @@ async fn tls_listener_serves_https_and_redirects_plain_http() {
 #[tokio::test]
 async fn a_websocket_passes_with_tls_on_both_sides() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
+    let ca = TestCa::new(dir.path(), "ca");
+    // The backend accepts the upgrade, and then echoes all bytes.
     let backend = TestBackend::start(|request| async move {
         tokio::spawn(async move {
             let socket = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
@@ -207,7 +210,7 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     })
     .await;
 
-    let tls = server_tls(ca.issue("server", Wanted::default()), None);
+    let tls = server_tls(ca.issue("server", CertOptions::default()), None);
     let mut config = test_config();
     config.backend_tls = Some(client_tls(&ca, None));
     let web = config.web.as_mut().unwrap();
@@ -224,6 +227,7 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     let (mut reader, mut writer) = tokio::io::split(stream.unwrap());
 
     let messages = "0123456789".repeat(100_000);
+    // In `HANDSHAKE`, `|` stands for CRLF.
     let sent = crate::websocket::HANDSHAKE.replace('|', "\r\n") + &messages;
     let sending = async {
         writer.write_all(sent.as_bytes()).await?;
@@ -245,12 +249,12 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
 #[test]
 fn a_backend_certificate_must_not_name_a_user() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
+    let ca = TestCa::new(dir.path(), "ca");
     let pair = ca.issue(
         "root",
-        Wanted {
+        CertOptions {
             common_name: "root",
-            ..Wanted::default()
+            ..CertOptions::default()
         },
     );
     let args = loadbalancer::TlsArgs {

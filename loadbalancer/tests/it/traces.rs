@@ -1,5 +1,5 @@
-//! Traces and request IDs. A process has only one exporter, so tests/system/traces.rs tries its
-//! settings.
+//! Traces and request IDs. A process has only one trace exporter, so its settings are tested in
+//! tests/system/traces.rs instead.
 
 use http_body_util::BodyExt;
 use loadbalancer::Kind;
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::support::*;
 
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// The ID of a request with these headers. The backend and the client must get the same one.
 async fn request_id_for(fixture: &Fixture, headers: &[(&'static str, &str)]) -> String {
@@ -17,14 +17,15 @@ async fn request_id_for(fixture: &Fixture, headers: &[(&'static str, &str)]) -> 
         request.headers_mut().append(*name, value);
     }
 
-    let (response, backend_id) = fixture.send_http1(Kind::Web, request).await;
-    let client_ids: Vec<_> = response.headers().get_all("x-request-id").iter().collect();
-    assert_eq!(client_ids, [&backend_id], "{headers:?}");
-    backend_id
+    let (response, id_at_backend) = fixture.send_http1(Kind::Web, request).await;
+    let ids_at_client: Vec<_> = response.headers().get_all("x-request-id").iter().collect();
+    assert_eq!(ids_at_client, [&id_at_backend], "{headers:?}");
+    id_at_backend
 }
 
 #[tokio::test]
 async fn backend_and_client_get_the_same_valid_request_id() {
+    // The app responds with the IDs that it has received, and sets an ID header of its own.
     let app = TestBackend::start(|request| async move {
         let ids = request.headers().get_all("x-request-id").iter();
         let ids: Vec<_> = ids.map(http::HeaderValue::as_bytes).collect();
@@ -39,24 +40,24 @@ async fn backend_and_client_get_the_same_valid_request_id() {
     // A generated ID is a trace ID, which has 32 hexadecimal digits.
     assert!(first != second && first.len() == 32, "{first} {second}");
 
-    let parent = format!("00-{TRACE}-00f067aa0ba902b7-00");
-    let parent = ("traceparent", parent.as_str());
-    assert_eq!(request_id_for(&fixture, &[parent]).await, TRACE);
+    let traceparent_value = format!("00-{TRACE_ID}-00f067aa0ba902b7-00");
+    let traceparent = ("traceparent", traceparent_value.as_str());
+    assert_eq!(request_id_for(&fixture, &[traceparent]).await, TRACE_ID);
 
     // An ID is kept if it is safe to log and has at most 128 characters. Otherwise the trace ID
     // replaces it.
-    for kept in [
+    for valid_id in [
         "f47ac10b-58cc-4372-a567-0e02b2c3d479",
         "a/b+c==",
         &"x".repeat(128),
     ] {
         assert_eq!(
-            request_id_for(&fixture, &[parent, ("x-request-id", kept)]).await,
-            kept
+            request_id_for(&fixture, &[traceparent, ("x-request-id", valid_id)]).await,
+            valid_id
         );
     }
 
-    for replaced in [
+    for invalid_id in [
         "",
         "two words",
         "a\"b",
@@ -66,33 +67,33 @@ async fn backend_and_client_get_the_same_valid_request_id() {
         &"x".repeat(129),
     ] {
         assert_eq!(
-            request_id_for(&fixture, &[parent, ("x-request-id", replaced)]).await,
-            TRACE
+            request_id_for(&fixture, &[traceparent, ("x-request-id", invalid_id)]).await,
+            TRACE_ID
         );
     }
 
-    let duplicate_ids = [parent, ("x-request-id", "a"), ("x-request-id", "b")];
-    assert_eq!(request_id_for(&fixture, &duplicate_ids).await, TRACE);
+    let duplicate_ids = [traceparent, ("x-request-id", "a"), ("x-request-id", "b")];
+    assert_eq!(request_id_for(&fixture, &duplicate_ids).await, TRACE_ID);
 
     // A proxy removes the headers that `Connection` lists, but the ID must reach the backend.
-    for list in ["x-request-id", "close, X-Request-ID"] {
+    for listed_headers in ["x-request-id", "close, X-Request-ID"] {
         assert_eq!(
-            request_id_for(&fixture, &[parent, ("connection", list)]).await,
-            TRACE
+            request_id_for(&fixture, &[traceparent, ("connection", listed_headers)]).await,
+            TRACE_ID
         );
     }
 }
 
-/// The balancer's span stands between that of the client and those of the backend.
+/// The balancer's span is a child of the client's span, and the parent of the backend's spans.
 #[tokio::test]
 async fn traces_are_exported() {
-    let (exported, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let (export_sender, mut exports) = tokio::sync::mpsc::unbounded_channel();
     let collector = TestBackend::start(move |request| {
-        let exported = exported.clone();
+        let export_sender = export_sender.clone();
         async move {
             assert_eq!(request.uri().path(), "/v1/traces");
             let body = request.into_body().collect().await.unwrap().to_bytes();
-            exported
+            export_sender
                 .send(serde_json::from_slice::<serde_json::Value>(&body).unwrap())
                 .unwrap();
             http::Response::new(full_body("{}"))
@@ -109,27 +110,31 @@ async fn traces_are_exported() {
     .await;
     let fixture = Fixture::with_apps(&[&app]).await;
 
-    let trace = "0af7651916cd43dd8448eb211c80319c";
+    let trace_id = "0af7651916cd43dd8448eb211c80319c";
     let client_span_id = "00f067aa0ba902b7";
     let mut request = get_request("/cart");
-    let parent = format!("00-{trace}-{client_span_id}-01");
+    let traceparent = format!("00-{trace_id}-{client_span_id}-01");
     request
         .headers_mut()
-        .insert("traceparent", parent.parse().unwrap());
-    let (_, forwarded_parent) = fixture.send_http1(Kind::Web, request).await;
+        .insert("traceparent", traceparent.parse().unwrap());
+    let (_, forwarded_traceparent) = fixture.send_http1(Kind::Web, request).await;
 
     let span = loop {
-        let document = timeout(TIMEOUT, received.recv()).await.unwrap().unwrap();
+        let document = timeout(TIMEOUT, exports.recv()).await.unwrap().unwrap();
         let spans = document["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array();
-        if let Some(span) = spans.unwrap().iter().find(|span| span["traceId"] == trace) {
+        if let Some(span) = spans
+            .unwrap()
+            .iter()
+            .find(|span| span["traceId"] == trace_id)
+        {
             break span.clone();
         }
     };
 
     assert_eq!(span["parentSpanId"], client_span_id);
     assert_eq!(
-        forwarded_parent,
-        format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
+        forwarded_traceparent,
+        format!("00-{trace_id}-{}-01", span["spanId"].as_str().unwrap())
     );
     assert_eq!(span["attributes"][0]["value"]["stringValue"], "/cart");
 }

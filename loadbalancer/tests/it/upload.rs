@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::support::*;
 
 /// More than fits in the buffers of both connections.
-const LARGE_BYTES: usize = 32 << 20;
+const UPLOAD_BYTES: usize = 32 << 20;
 
 /// A backend that sends this response and closes the connection, without reading most of the body.
 async fn start_rejecting_backend(response: &'static [u8]) -> SocketAddr {
@@ -43,12 +43,12 @@ async fn start_balancer(app: SocketAddr) -> Fixture {
 }
 
 /// Uploads and reads at the same time, as clients do. Returns everything that was received.
-async fn upload(addr: SocketAddr) -> String {
+async fn upload_large_body(addr: SocketAddr) -> String {
     let (mut read, mut write) = TcpStream::connect(addr).await.unwrap().into_split();
-    let head = format!("PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: {LARGE_BYTES}\r\n\r\n");
+    let head = format!("PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: {UPLOAD_BYTES}\r\n\r\n");
     let sending = tokio::spawn(async move {
         write.write_all(head.as_bytes()).await?;
-        write.write_all(&vec![b'x'; LARGE_BYTES]).await
+        write.write_all(&vec![b'x'; UPLOAD_BYTES]).await
     });
 
     let mut response = Vec::new();
@@ -72,7 +72,7 @@ async fn response_that_rejects_an_upload_reaches_the_client() {
     let fixture = start_balancer(app).await;
 
     for _ in 0..20 {
-        let response = upload(fixture.addr(Kind::Web)).await;
+        let response = upload_large_body(fixture.addr(Kind::Web)).await;
         assert!(
             response.starts_with("HTTP/1.1 413 ") && response.ends_with("large"),
             "{response}"
@@ -92,7 +92,7 @@ async fn a_backend_that_closes_during_an_upload_is_not_ejected() {
     let fixture = start_balancer(app).await;
 
     for _ in 0..10 {
-        let response = upload(fixture.addr(Kind::Web)).await;
+        let response = upload_large_body(fixture.addr(Kind::Web)).await;
         assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     }
 
@@ -110,8 +110,8 @@ async fn an_upload_aborted_by_the_client_ejects_no_backend() {
 
     for _ in 0..10 {
         let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
-        let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 1000\r\n\r\nxxx";
-        client.write_all(part).await.unwrap();
+        let partial_request = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 1000\r\n\r\nxxx";
+        client.write_all(partial_request).await.unwrap();
         fixture
             .wait_until(Kind::Web, "sent", |pool| pool.backends[0].in_flight == 1)
             .await;
@@ -147,8 +147,8 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
 
     let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
     // Only three of the six bytes of the body are sent before the response arrives.
-    let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
-    client.write_all(part).await.unwrap();
+    let partial_request = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
+    client.write_all(partial_request).await.unwrap();
     let mut response = Vec::new();
     while !response.ends_with(b"early") {
         assert_ne!(client.read_buf(&mut response).await.unwrap(), 0);

@@ -54,27 +54,24 @@ async fn files_are_served_below_their_path() {
         assert_eq!(response.headers()["location"], location);
     }
 
-    let (file, _) = fixture
+    let (file_response, _) = fixture
         .send_http1(Kind::Web, get_request("/assets/a%20b.txt"))
         .await;
-    assert_eq!(file.headers()["content-type"], "text/plain");
+    assert_eq!(file_response.headers()["content-type"], "text/plain");
 
     let mut conditional_request = get_request("/assets/a%20b.txt");
-    let modified = file.headers()["last-modified"].clone();
+    let modified = file_response.headers()["last-modified"].clone();
     conditional_request
         .headers_mut()
         .insert("if-modified-since", modified);
     assert_eq!(
-        fixture
-            .send_http1(Kind::Web, conditional_request)
-            .await
-            .0
-            .status(),
+        fixture.http1_status(Kind::Web, conditional_request).await,
         304
     );
 
-    // To continue a download, if the file is still the same.
-    let modified = file.headers()["last-modified"].to_str().unwrap();
+    // A range request resumes a download only if the file is unchanged. Otherwise it gets the whole
+    // file.
+    let modified = file_response.headers()["last-modified"].to_str().unwrap();
     let outdated = "Thu, 01 Jan 1970 00:00:00 GMT";
     for (if_range, expected) in [(modified, (206, "xt")), (outdated, (200, "text"))] {
         let mut range_request = get_request("/assets/a%20b.txt");
@@ -92,7 +89,7 @@ async fn files_are_served_below_their_path() {
         .header("host", "a")
         .body(full_body("new"))
         .unwrap();
-    assert_eq!(fixture.send_http1(Kind::Web, upload).await.0.status(), 405);
+    assert_eq!(fixture.http1_status(Kind::Web, upload).await, 405);
 }
 
 #[tokio::test]
@@ -139,7 +136,8 @@ async fn shared_response_is_cached_per_url_and_vary_header() {
     }
 
     let pool = fixture.pool(Kind::Web);
-    assert_eq!((pool.requests, pool.cached), (5, 2));
+    let cache_hits = pool.cached;
+    assert_eq!((pool.requests, cache_hits), (5, 2));
 }
 
 /// Search servers such as Elasticsearch take their queries in the body of a GET.
@@ -153,15 +151,15 @@ async fn a_get_can_have_a_body() {
         .header("transfer-encoding", "chunked")
         .body(full_body("query"))
         .unwrap();
-    assert_eq!(fixture.send_http1(Kind::Web, request).await.1, "app:query");
+    assert_eq!(fixture.http1_body(Kind::Web, request).await, "app:query");
 }
 
 #[tokio::test]
 async fn http_is_redirected_to_https() {
     let mut config = test_config();
-    let listen = format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
-        .parse()
-        .unwrap();
+    let port_count = 1;
+    let port = kv_process::ports::reserve(port_count).unwrap();
+    let listen = format!("127.0.0.1:{port}").parse().unwrap();
     config.redirect = Some(Redirect {
         listen,
         https_port: 8443,
@@ -182,7 +180,7 @@ async fn unknown_path_returns_503_until_routes_are_loaded() {
     let web = config.web.as_mut().unwrap();
     web.has_routes = true;
     web.seeds = Vec::new();
-    // The store is unreachable, so the routes are never loaded.
+    // The balancer reads its routes from the store, which is unreachable here.
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
     config.store = Some(kv_client::Client::new(store).unwrap());
 

@@ -1,6 +1,6 @@
 //! WebSockets, byte by byte.
 //!
-//! In messages, `|` stands for CRLF. `read_until("")` reads until the connection closes.
+//! In messages, `|` stands for CRLF.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use crate::connections::{RawConnection, ScriptedBackend};
 use crate::support::*;
 
 pub(crate) const HANDSHAKE: &str = "GET /chat HTTP/1.1|host: a|connection: keep-alive, Upgrade|upgrade: WebSocket|sec-websocket-key: k||";
-const ACCEPTED: &str = "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket|sec-websocket-accept: a||";
+const HANDSHAKE_RESPONSE: &str = "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket|sec-websocket-accept: a||";
 
-/// The ends of the client and of the backend.
+/// Completes a handshake through the balancer. Returns the client's connection and the backend's.
 async fn open_websocket(scripted: &mut ScriptedBackend) -> (RawConnection, RawConnection) {
     let (mut client, mut backend) = scripted.send_and_accept(HANDSHAKE).await;
     backend.read_until("||").await;
-    backend.send(ACCEPTED).await;
+    backend.send(HANDSHAKE_RESPONSE).await;
     assert!(client.read_until("||").await.starts_with("HTTP/1.1 101 "));
     (client, backend)
 }
@@ -43,7 +43,7 @@ async fn bytes_may_follow_the_handshake_at_once() {
     let mut scripted = ScriptedBackend::new().await;
     let (mut client, mut backend) = scripted.send_and_accept(&format!("{HANDSHAKE}early")).await;
     let request = backend.read_until("||").await;
-    backend.send(&format!("{ACCEPTED}welcome")).await;
+    backend.send(&format!("{HANDSHAKE_RESPONSE}welcome")).await;
     let response = client.read_until("||").await;
 
     for head in [&request, &response] {
@@ -74,11 +74,11 @@ async fn either_side_can_finish_after_the_other_has_closed() {
             (backend, client)
         };
 
-        first.0.shutdown().await.unwrap();
-        assert_eq!(second.read_until("").await, "");
+        first.stream.shutdown().await.unwrap();
+        assert_eq!(second.read_until_closed().await, "");
         second.send("bye").await;
         drop(second);
-        assert_eq!(first.read_until("").await, "bye");
+        assert_eq!(first.read_until_closed().await, "bye");
         wait_until_in_flight(&scripted, 0).await;
     }
 
@@ -110,11 +110,11 @@ async fn a_socket_counts_as_a_request_and_is_logged_when_it_ends() {
 
     drop((client, backend));
     wait_until_in_flight(&scripted, 0).await;
-    let entry = "\"GET /chat HTTP/1.1\" 101 ";
+    let log_entry = "\"GET /chat HTTP/1.1\" 101 ";
     scripted
         .fixture
-        .wait_until(Kind::Web, entry, |_| {
-            std::fs::read_to_string(&file).unwrap().contains(entry)
+        .wait_until(Kind::Web, log_entry, |_| {
+            std::fs::read_to_string(&file).unwrap().contains(log_entry)
         })
         .await;
 }
@@ -131,7 +131,7 @@ async fn rejected_upgrade_opens_no_tunnel() {
         .send("HTTP/1.1 403 Forbidden|content-length: 2||no")
         .await;
     assert!(client.read_until("||no").await.starts_with("HTTP/1.1 403 "));
-    assert_eq!(backend.read_until("").await, "");
+    assert_eq!(backend.read_until_closed().await, "");
 
     let next = scripted.accept().await.read_until("||").await;
     assert!(
@@ -142,7 +142,7 @@ async fn rejected_upgrade_opens_no_tunnel() {
 
 #[tokio::test]
 async fn no_other_protocol_is_offered_or_accepted() {
-    for (request, is_offered) in [
+    for (request, is_websocket_offered) in [
         (
             "GET / HTTP/1.1|host: a|connection: upgrade, http2-settings|upgrade: h2c|http2-settings: AA||",
             false,
@@ -163,7 +163,11 @@ async fn no_other_protocol_is_offered_or_accepted() {
             !head.contains("h2c") && !head.contains("http2-settings"),
             "{head}"
         );
-        assert_eq!(head.contains("upgrade: websocket"), is_offered, "{head}");
+        assert_eq!(
+            head.contains("upgrade: websocket"),
+            is_websocket_offered,
+            "{head}"
+        );
 
         backend
             .send("HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: h2c||")
@@ -181,13 +185,14 @@ async fn a_balancer_that_stops_waits_for_open_sockets() {
     let mut idle = scripted.connect_and_send("CONNECT a:1 HTTP/1.1||").await;
     idle.read_until("}").await;
 
-    let stopping = tokio::spawn(scripted.fixture.balancer.shutdown());
-    idle.read_until("").await;
+    let shutdown = tokio::spawn(scripted.fixture.balancer.shutdown());
+    idle.read_until_closed().await;
     assert_ping_pong(&mut client, &mut backend).await;
-    assert!(!stopping.is_finished());
+    assert!(!shutdown.is_finished());
 
     drop((client, backend));
-    assert!(stopping.await.unwrap());
+    let all_finished = shutdown.await.unwrap();
+    assert!(all_finished);
 }
 
 #[tokio::test]
@@ -198,7 +203,7 @@ async fn a_socket_ends_when_its_node_freezes() {
         }
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
-            let _open = upgraded.await;
+            let _open_socket = upgraded.await;
             std::future::pending::<()>().await;
         });
         let response = http::Response::builder().status(101);
@@ -215,18 +220,16 @@ async fn a_socket_ends_when_its_node_freezes() {
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
-    let mut client = RawConnection(
+    let mut client = RawConnection::new(
         tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
             .await
             .unwrap(),
     );
     client.send(HANDSHAKE).await;
-    // `read_until` turns each line break into `|`, so this reads the head of the response.
     assert!(client.read_until("||").await.starts_with("HTTP/1.1 101 "));
 
-    // The node stops answering health checks, but keeps the socket open. Reading until `""` waits
-    // for the balancer to close the connection.
+    // The node stops answering health checks, but keeps the socket open.
     node.readyz_status
         .store(NO_RESPONSE, std::sync::atomic::Ordering::SeqCst);
-    assert_eq!(client.read_until("").await, "");
+    assert_eq!(client.read_until_closed().await, "");
 }

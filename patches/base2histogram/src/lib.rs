@@ -1,8 +1,9 @@
 //! Takes the place of the crate of the same name in openraft (`[patch.crates-io]` in Cargo.toml).
 //!
-//! openraft records statistics even if its feature `runtime-stats` is disabled, and nobody can read
-//! them. The original keeps tables for that, which need 26 MB of memory and take a part of every
-//! start. This crate has the interface that openraft uses, and records nothing.
+//! openraft records statistics even if its feature `runtime-stats` is disabled, although they
+//! cannot be read then. The original crate builds lookup tables for them, which take 26 MB of
+//! memory and slow down every start. This crate has the interface that openraft uses, and records
+//! nothing.
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ impl<T: Default> Histogram<T> {
     /// Does nothing.
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// The percentiles of no values.
+    /// Returns statistics in which all fields are 0.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
