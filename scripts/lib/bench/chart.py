@@ -1,31 +1,31 @@
-"""The ratios of scripts/bench-etcd as a bar chart in SVG.
-
-`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate.
-"""
+"""The ratios of scripts/bench-etcd as a bar chart in SVG."""
 
 import math
 from html import escape
 
-from .comparison import Ratio, Results
+from .comparison import ClusterResults, Ratio
 
-# In pixels: the width of the chart, the margins around the bars, and the height of a row.
-WIDTH, LEFT, RIGHT, TOP, ROW = 820, 300, 70, 56, 26
+# In pixels.
+WIDTH = 820
+LEFT_MARGIN, RIGHT_MARGIN, TOP_MARGIN = 300, 70, 56
+ROW_HEIGHT = 26
+GRID_STEPS_MAX = 10
 
 
-def chart(other_title: str, other: Results, this: Results) -> str:
-    """One bar per load, for the throughput of `this` as a multiple of that of `other`."""
+def chart(baseline_title: str, baseline: ClusterResults, candidate: ClusterResults) -> str:
+    """One bar per load, for the throughput of `candidate` as a multiple of that of `baseline`."""
     ratios = {}
-    for load, rows in this.loads.items():
-        other_rates = [row["ops_per_s"] for row in other.loads[load]]
-        these_rates = [row["ops_per_s"] for row in rows]
-        if ratio := Ratio.between(other_rates, these_rates):
+    for load, results in candidate.loads.items():
+        baseline_rates = [result["ops_per_s"] for result in baseline.loads[load]]
+        candidate_rates = [result["ops_per_s"] for result in results]
+        if ratio := Ratio.between(baseline_rates, candidate_rates):
             ratios[load] = ratio
 
-    highest = math.ceil(max([1.0, *(ratio.highest for ratio in ratios.values())]))
-    # The length in pixels of a bar with the ratio 1.
-    unit = (WIDTH - LEFT - RIGHT) / highest
-    bottom = TOP + ROW * len(ratios)
-    title = f"Operations a second: Quorate as a multiple of {other_title}"
+    axis_max = math.ceil(max([1.0, *(ratio.highest for ratio in ratios.values())]))
+    pixels_per_unit = (WIDTH - LEFT_MARGIN - RIGHT_MARGIN) / axis_max
+    bottom = TOP_MARGIN + ROW_HEIGHT * len(ratios)
+    parity_x = LEFT_MARGIN + pixels_per_unit
+    title = f"Operations a second: Quorate as a multiple of {baseline_title}"
 
     parts = [
         (
@@ -40,34 +40,39 @@ def chart(other_title: str, other: Results, this: Results) -> str:
             "Lines span the lowest and the highest round.</text>"
         ),
         *(
-            _grid_line(number, LEFT + number * unit, bottom)
-            for number in range(0, highest + 1, math.ceil(highest / 10))
+            _grid_line(multiple, LEFT_MARGIN + multiple * pixels_per_unit, bottom)
+            for multiple in range(0, axis_max + 1, math.ceil(axis_max / GRID_STEPS_MAX))
         ),
         *(
-            _bar(load, ratio, TOP + ROW * number, unit)
+            _bar(load, ratio, TOP_MARGIN + ROW_HEIGHT * number, pixels_per_unit)
             for number, (load, ratio) in enumerate(ratios.items())
         ),
         # Marks the ratio 1, at which both are equally fast.
-        f'<path d="M{LEFT + unit:.0f} {TOP}V{bottom}" stroke="#b4400f" stroke-width="2"/>',
+        f'<path d="M{parity_x:.0f} {TOP_MARGIN}V{bottom}" stroke="#b4400f" stroke-width="2"/>',
         "</svg>\n",
     ]
     return "\n".join(parts)
 
 
-def _grid_line(number: int, x: float, bottom: int) -> str:
+def _grid_line(multiple: int, x: float, bottom: int) -> str:
     return (
-        f'<path d="M{x:.0f} {TOP}V{bottom}" stroke="#ddd"/>'
-        f'<text x="{x:.0f}" y="{bottom + 18}" text-anchor="middle">{number} ×</text>'
+        f'<path d="M{x:.0f} {TOP_MARGIN}V{bottom}" stroke="#ddd"/>'
+        f'<text x="{x:.0f}" y="{bottom + 18}" text-anchor="middle">{multiple} ×</text>'
     )
 
 
-def _bar(load: str, ratio: Ratio, top: int, unit: float) -> str:
+def _bar(load: str, ratio: Ratio, top: int, pixels_per_unit: float) -> str:
+    """One row: the load's name, its bar, a line for the range of the rounds, and the ratio."""
+    text_y, middle_y = top + 17, top + 13
+    bar_width = ratio.of_medians * pixels_per_unit
+    lowest_x = LEFT_MARGIN + ratio.lowest * pixels_per_unit
+    highest_x = LEFT_MARGIN + ratio.highest * pixels_per_unit
     return (
-        f'<text x="{LEFT - 10}" y="{top + 17}" text-anchor="end">{escape(load)}</text>'
-        f'<rect x="{LEFT}" y="{top + 4}" width="{ratio.of_medians * unit:.0f}" height="{ROW - 8}" '
+        f'<text x="{LEFT_MARGIN - 10}" y="{text_y}" text-anchor="end">{escape(load)}</text>'
+        f'<rect x="{LEFT_MARGIN}" y="{top + 4}" width="{bar_width:.0f}" height="{ROW_HEIGHT - 8}" '
         'fill="#8fb8e0"/>'
-        f'<path d="M{LEFT + ratio.lowest * unit:.0f} {top + 13}H{LEFT + ratio.highest * unit:.0f}" '
+        f'<path d="M{lowest_x:.0f} {middle_y}H{highest_x:.0f}" '
         'stroke="#123" stroke-width="2"/>'
-        f'<text x="{WIDTH - 16}" y="{top + 17}" text-anchor="end" font-weight="bold">'
+        f'<text x="{WIDTH - 16}" y="{text_y}" text-anchor="end" font-weight="bold">'
         f"{ratio.of_medians:.1f} ×</text>"
     )

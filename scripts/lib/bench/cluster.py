@@ -1,7 +1,4 @@
-"""A cluster that is loaded by Quorate's command line, and measured.
-
-A `Row` is the result of one run of `quorate bench`.
-"""
+"""A cluster on which `quorate bench` runs loads, while its resource usage is measured."""
 
 import json
 import subprocess
@@ -14,11 +11,11 @@ from launcher.cluster import Cluster
 from launcher.node import Credentials, Node, flag_arguments
 from launcher.processes import HOST, Failure, Processes, output_of, temporary_processes
 
-from .load import Row, in_background
+from .load import LoadResult, in_background
 from .usage import Usage, context_switches, cpu_seconds, proc_field
 
 READY_KEY = "quorate-bench/ready"
-ENDLESS_KEEPALIVES = 1 << 60
+UNLIMITED_KEEPALIVES = 1 << 60
 LEASE_TTL_SECONDS = 10
 # Stores write in the background. After a short load, most of that work would otherwise not be
 # counted.
@@ -36,8 +33,8 @@ class MeasuredCluster(Cluster):
         joins: bool = False,
     ) -> None:
         super().__init__(processes, [*node_command, "--log-level=error"], nodes, joins=joins)
-        self._client = client
-        self._login: list[str] = []
+        self._client_program = client
+        self._login_flags: list[str] = []
 
     @property
     def pids(self) -> list[int]:
@@ -46,12 +43,18 @@ class MeasuredCluster(Cluster):
     def command(self, *words: object, without: Node | None = None) -> list[str]:
         """A client command for this cluster. The node `without` is left out of its endpoints."""
         return [
-            str(word) for word in (self._client, *words, *self.client_flags(without), *self._login)
+            str(word)
+            for word in (
+                self._client_program,
+                *words,
+                *self.client_flags(without),
+                *self._login_flags,
+            )
         ]
 
-    def succeeds(self, *words: object) -> bool:
-        done = subprocess.run(self.command(*words), capture_output=True, check=False)
-        return done.returncode == 0
+    def command_succeeds(self, *words: object) -> bool:
+        completed = subprocess.run(self.command(*words), capture_output=True, check=False)
+        return completed.returncode == 0
 
     def move_leader_to_last_node(self) -> None:
         """Makes the first node a follower, so that the results of a single client are comparable.
@@ -62,6 +65,7 @@ class MeasuredCluster(Cluster):
         if len(self.nodes) > 1:
             listing = output_of(self.command("member", "list", "-w", "simple"))
             members = [line.split(", ") for line in listing.splitlines()]
+            # The first cell of each line is the member ID.
             (member_id,) = (cells[0] for cells in members if self.nodes[-1].peer_url in cells)
             output_of(self.command("move-leader", member_id))
 
@@ -81,7 +85,7 @@ class MeasuredCluster(Cluster):
             "auth enable",
         ):
             output_of(self.command(*words.split()))
-        self._login = ["--user=bench:bench"]
+        self._login_flags = ["--user=bench:bench"]
 
     @contextmanager
     def renewing_leases(self, count: int) -> Iterator[None]:
@@ -90,13 +94,14 @@ class MeasuredCluster(Cluster):
             clients = []
             for _ in range(count):
                 grant = self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")
-                lease = output_of(grant).split()[1]
+                # The output begins with "lease ID granted".
+                lease_id = output_of(grant).split()[1]
 
-                keep_alive = self.command("lease", "keep-alive", lease)
+                keep_alive = self.command("lease", "keep-alive", lease_id)
                 client = stack.enter_context(subprocess.Popen(keep_alive, stdout=subprocess.PIPE))
                 stack.callback(client.kill)
                 assert client.stdout
-                # Connecting and logging in are not part of the load.
+                # Waits for the first renewal, so that connecting and logging in are not measured.
                 client.stdout.readline()
                 clients.append(client)
 
@@ -104,7 +109,7 @@ class MeasuredCluster(Cluster):
             if any(client.poll() is not None for client in clients):
                 raise Failure("a lease was lost during the load")
 
-    def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> Row:
+    def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> LoadResult:
         """Runs `quorate bench` with the arguments in `load`.
 
         The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes
@@ -115,12 +120,14 @@ class MeasuredCluster(Cluster):
         is_endless = words[0] == "lease"
         has_total = "--total" in words
         if is_endless:
-            words += ["--keepalives", str(ENDLESS_KEEPALIVES)]
+            words += ["--keepalives", str(UNLIMITED_KEEPALIVES)]
         elif not has_total:
             words += ["--duration", f"{seconds}s"]
 
-        flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
-        with in_background([str(self._client), "bench", *words, *flags, *self._login]) as running:
+        flags = self._single_endpoint_flags(self.leader()) if at_leader else self.client_flags()
+        with in_background(
+            [str(self._client_program), "bench", *words, *flags, *self._login_flags]
+        ) as running:
             if words[0] == "kube":
                 # Before it updates pods, `bench kube` reads their revisions, which is not measured.
                 running.skip_phase()
@@ -137,32 +144,41 @@ class MeasuredCluster(Cluster):
             cpu_seconds_used = self.cpu_seconds() - cpu_before
             switches_after = self._context_switches()
             running.interrupt()
-            row = running.result()
+            result = running.result()
 
-        operations = max(row["ops"], 1)
+        operations = max(result["ops"], 1)
         switches = sum(
             count - switches_before.get(thread, 0) for thread, count in switches_after.items()
         )
-        return row | {
+        return result | {
             "cpu_us": cpu_seconds_used * 1e6 / operations,
             "switches": switches / operations,
         }
 
     def leads(self, node: Node) -> bool:
-        """Asks through the command line, which can log in.
+        """Whether the node is the leader.
 
-        etcd reports its status only to the root role.
+        This uses the command line, which can log in, because etcd reports its status only to the
+        root role.
         """
-        login = ["--user=root:root"] if self._login else []
+        login = ["--user=root:root"] if self._login_flags else []
         (report,) = json.loads(
             output_of(
-                [self._client, "endpoint", "status", "-w", "json", *self._flags_of(node), *login]
+                [
+                    self._client_program,
+                    "endpoint",
+                    "status",
+                    "-w",
+                    "json",
+                    *self._single_endpoint_flags(node),
+                    *login,
+                ]
             )
         )
         return bool(report["Status"].get("leader") == report["Status"]["header"]["member_id"])
 
     @staticmethod
-    def _flags_of(node: Node) -> list[str]:
+    def _single_endpoint_flags(node: Node) -> list[str]:
         return flag_arguments(
             {"endpoints": node.client_url, **(node.credentials.flags if node.credentials else {})}
         )
@@ -189,7 +205,7 @@ class MeasuredCluster(Cluster):
 
 
 @contextmanager
-def empty_cluster(
+def start_empty_cluster(
     node_command: list[str],
     client: Path,
     *,
@@ -208,5 +224,7 @@ def empty_cluster(
         ]
         cluster = MeasuredCluster(processes, node_command, nodes, client, joins=joins)
         cluster.start(None if joins else {"initial-cluster-token": "bench"})
-        cluster.wait_until("a write succeeds", lambda: cluster.succeeds("put", READY_KEY, "yes"))
+        cluster.wait_until(
+            "a write succeeds", lambda: cluster.command_succeeds("put", READY_KEY, "yes")
+        )
         yield cluster

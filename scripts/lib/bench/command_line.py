@@ -19,7 +19,7 @@ class Parser(argparse.ArgumentParser):
         return self.description or ""
 
 
-def at_least(lowest: int) -> Callable[[str], int]:
+def int_at_least(lowest: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         if not text.isdecimal() or int(text) < lowest:
             raise argparse.ArgumentTypeError(f"{text!r} is no whole number of at least {lowest}")
@@ -28,27 +28,27 @@ def at_least(lowest: int) -> Callable[[str], int]:
     return parse
 
 
-def decimal(text: str) -> str:
-    """A number that is passed on as it was written."""
+def decimal_text(text: str) -> str:
+    """Validates a decimal number, and returns its text unchanged for use in other commands."""
     if not re.fullmatch(r"[0-9]*\.?[0-9]+", text):
         raise argparse.ArgumentTypeError(f"{text!r} is no number")
     return text
 
 
-def progress(text: str) -> None:
+def print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def run(benchmark: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
+def run_benchmark(benchmark: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
     """Runs a benchmark, reports its failure if it has one, and returns the exit code.
 
-    Relative paths in flags and variables begin at the root of the repository.
+    Relative paths in flags and variables are resolved from the root of the repository.
     """
     os.chdir(ROOT)
     exit_on_signals()
     try:
         benchmark(args)
     except (Failure, OSError) as failure:
-        progress(f"{os.path.basename(sys.argv[0])}: {failure}")
+        print_progress(f"{os.path.basename(sys.argv[0])}: {failure}")
         return 2 if isinstance(failure, UsageError) else 1
     return 0

@@ -1,31 +1,27 @@
-"""The table of scripts/bench-etcd.
-
-`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate. A `Row`
-is the result of one run of `quorate bench`.
-"""
+"""The table of scripts/bench-etcd, which compares a candidate cluster with a baseline."""
 
 from dataclasses import dataclass, field
 from statistics import median
 
-from .load import Row
+from .load import LoadResult
 
 # A single client that writes to the leader. This load is compared with the floor: the least that a
 # replicated write can cost on this machine, as measured by crates/wal/examples/floor.rs.
-LONE_PUT = "put at the leader, 1"
+PUT_AT_LEADER = "put at the leader, 1"
 
 
 @dataclass
-class Results:
+class ClusterResults:
     """The results of one cluster. Each list has one entry per measurement."""
 
-    loads: dict[str, list[Row]] = field(default_factory=dict)
+    loads: dict[str, list[LoadResult]] = field(default_factory=dict)
     # The memory of the largest node after the initial keys were written, and after all loads.
-    filled_mib: list[int] = field(default_factory=list)
-    loaded_mib: list[int] = field(default_factory=list)
+    memory_after_fill_mib: list[int] = field(default_factory=list)
+    memory_after_loads_mib: list[int] = field(default_factory=list)
 
     @property
     def errors(self) -> int:
-        return sum(row["errors"] for rows in self.loads.values() for row in rows)
+        return sum(result["errors"] for results in self.loads.values() for result in results)
 
 
 @dataclass(frozen=True)
@@ -36,64 +32,73 @@ class Ratio:
     highest: float
 
     @staticmethod
-    def between(other: list[float], this: list[float]) -> "Ratio | None":
-        """`this` divided by `other`, or None if the median of `other` is 0."""
-        if not median(other):
+    def between(baseline: list[float], candidate: list[float]) -> "Ratio | None":
+        """`candidate` divided by `baseline`, or None if the median of `baseline` is 0."""
+        if not median(baseline):
             return None
-        rounds = [ours / theirs for theirs, ours in zip(other, this, strict=True) if theirs]
-        return Ratio(median(this) / median(other), min(rounds), max(rounds))
+        round_ratios = [
+            value / base for base, value in zip(baseline, candidate, strict=True) if base
+        ]
+        return Ratio(median(candidate) / median(baseline), min(round_ratios), max(round_ratios))
 
 
-def table(other_title: str, other: Results, this: Results) -> str:
-    rounds = len(next(iter(this.loads.values())))
-    filled = f"{median(other.filled_mib):.0f} · {median(this.filled_mib):.0f}"
-    loaded = f"{median(other.loaded_mib):.0f} · {median(this.loaded_mib):.0f}"
+def table(baseline_title: str, baseline: ClusterResults, candidate: ClusterResults) -> str:
+    rounds = len(next(iter(candidate.loads.values())))
+    after_fill = _format_memory(baseline.memory_after_fill_mib, candidate.memory_after_fill_mib)
+    after_loads = _format_memory(baseline.memory_after_loads_mib, candidate.memory_after_loads_mib)
     memory = (
-        f"Memory of the largest node in MB: after 100,000 keys of 256 B {filled}, "
-        f"after all loads {loaded}."
+        f"Memory of the largest node in MB: after 100,000 keys of 256 B {after_fill}, "
+        f"after all loads {after_loads}."
     )
 
     lines = [
-        f"Medians of {rounds} rounds, {other_title} · Quorate:\n",
+        f"Medians of {rounds} rounds, {baseline_title} · Quorate:\n",
         "| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio | switches/op |",
         "| --- | --- | --- | --- | --- | --- | --- | --- |",
-        *(_table_row(load, other.loads[load], rows) for load, rows in this.loads.items()),
-        f"\n{memory} Errors: {other.errors} · {this.errors}.",
+        *(
+            _table_row(load, baseline.loads[load], results)
+            for load, results in candidate.loads.items()
+        ),
+        f"\n{memory} Errors: {baseline.errors} · {candidate.errors}.",
     ]
     return "\n".join(lines)
 
 
-def ratio(other: list[float], this: list[float]) -> str:
+def format_ratio(baseline: list[float], candidate: list[float]) -> str:
     """Formats the ratio of the medians, followed by the range of the ratios of single rounds."""
-    found = Ratio.between(other, this)
-    return f"**{found.of_medians:.2f}** ({found.lowest:.2f}–{found.highest:.2f})" if found else "–"
+    ratio = Ratio.between(baseline, candidate)
+    return f"**{ratio.of_medians:.2f}** ({ratio.lowest:.2f}–{ratio.highest:.2f})" if ratio else "–"
 
 
-def floor_summary(floor: list[Row], this: Results) -> str:
-    rates = [row["ops_per_s"] for row in floor]
-    ours = [row["ops_per_s"] for row in this.loads[LONE_PUT]]
-    cpu_us = median(row["cpu_us"] for row in floor)
+def floor_summary(floor: list[LoadResult], candidate: ClusterResults) -> str:
+    floor_rates = [result["ops_per_s"] for result in floor]
+    candidate_rates = [result["ops_per_s"] for result in candidate.loads[PUT_AT_LEADER]]
+    cpu_us = median(result["cpu_us"] for result in floor)
     return (
-        f"The floor: {median(rates):,.0f} ops/s, CPU {cpu_us:.0f} µs/op. "
-        f"A lone put at the leader reaches {ratio(rates, ours)} of that."
+        f"The floor: {median(floor_rates):,.0f} ops/s, CPU {cpu_us:.0f} µs/op. "
+        f"A lone put at the leader reaches {format_ratio(floor_rates, candidate_rates)} of that."
     )
 
 
-def _table_row(load: str, other: list[Row], this: list[Row]) -> str:
-    def values(key: str) -> list[list[float]]:
-        return [[row[key] for row in rows] for rows in (other, this)]
+def _format_memory(baseline_mib: list[int], candidate_mib: list[int]) -> str:
+    return f"{median(baseline_mib):.0f} · {median(candidate_mib):.0f}"
 
-    def medians(key: str, form: str) -> str:
-        return " · ".join(format(median(numbers), form) for numbers in values(key))
+
+def _table_row(load: str, baseline: list[LoadResult], candidate: list[LoadResult]) -> str:
+    def values_of_both(key: str) -> list[list[float]]:
+        return [[result[key] for result in results] for results in (baseline, candidate)]
+
+    def format_medians(key: str, format_spec: str) -> str:
+        return " · ".join(format(median(numbers), format_spec) for numbers in values_of_both(key))
 
     cells = [
         load,
-        medians("ops_per_s", ",.0f"),
-        ratio(*values("ops_per_s")),
-        medians("p50_ms", ".2f"),
-        medians("p99_ms", ".1f"),
-        medians("cpu_us", ".0f"),
-        ratio(*values("cpu_us")),
-        medians("switches", ".1f"),
+        format_medians("ops_per_s", ",.0f"),
+        format_ratio(*values_of_both("ops_per_s")),
+        format_medians("p50_ms", ".2f"),
+        format_medians("p99_ms", ".1f"),
+        format_medians("cpu_us", ".0f"),
+        format_ratio(*values_of_both("cpu_us")),
+        format_medians("switches", ".1f"),
     ]
     return f"| {' | '.join(cells)} |"

@@ -1,7 +1,6 @@
 """scripts/bench-etcd: the same loads on two clusters.
 
-`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate. A `Row`
-is the result of one run of `quorate bench`.
+The candidate is built from this source tree. The baseline is etcd or another build of Quorate.
 """
 
 import os
@@ -18,18 +17,18 @@ from launcher.node import Credentials, Node, flag_arguments
 from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
 
 from .chart import chart
-from .cluster import MeasuredCluster, empty_cluster
-from .command_line import Parser, at_least, decimal, progress, run
-from .comparison import LONE_PUT, Results, floor_summary, table
-from .floor import Floor
-from .load import Row, result_of
+from .cluster import MeasuredCluster, start_empty_cluster
+from .command_line import Parser, decimal_text, int_at_least, print_progress, run_benchmark
+from .comparison import PUT_AT_LEADER, ClusterResults, floor_summary, table
+from .floor import FloorBenchmark
+from .load import LoadResult, run_load
 
 PODS = 20_000
 POD_UPDATES = "updates of pods under 3 watches, 128"
 LIGHT_LOAD = "20 writes/s with watches and leases"
 LARGE_VALUES = "first 1,200 writes of 64 kB, 16"
-# The leases that are kept alive during the light load.
-LEASES = 10
+# The number of leases that are kept alive.
+LIGHT_LOAD_LEASES = 10
 # `quorate bench` numbers its 100,000 keys with 18 digits, so each prefix covers 100 of them.
 QUOTA_PREFIXES = [f"quorate-bench/{number:016}" for number in range(1000)]
 # The arguments of `quorate bench` for each load. A number after a comma in the name is the number
@@ -39,7 +38,7 @@ LOADS = {
     LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
     LARGE_VALUES: "put --clients 16 --value-size 65536 --total 1200",
     # Unlike the next load, whose client talks to a follower, this one talks to the leader.
-    LONE_PUT: "put --clients 1",
+    PUT_AT_LEADER: "put --clients 1",
     "put, 1 client": "put --clients 1",
     "put, 32": "put --clients 32",
     "put, 128": "put --clients 128",
@@ -58,13 +57,13 @@ LOADS = {
     POD_UPDATES: f"kube update --pods {PODS}",
 }
 # Each cluster has an address of its own, so that both can run at once.
-OTHER_HOST = "127.0.0.2"
+BASELINE_HOST = "127.0.0.2"
 # The addresses of the additional clusters for a load that needs an empty store.
-SPARE_HOSTS = {HOST: "127.0.0.3", OTHER_HOST: "127.0.0.4"}
+EMPTY_CLUSTER_HOSTS = {HOST: "127.0.0.3", BASELINE_HOST: "127.0.0.4"}
 
 
 @dataclass(eq=False)
-class Side:
+class ClusterSetup:
     """One of the two clusters that are compared: how to start it, and its results."""
 
     title: str
@@ -76,33 +75,33 @@ class Side:
     credentials: Credentials | None = None
     has_users: bool = False
     has_quotas: bool = False
-    results: Results = field(default_factory=Results)
+    results: ClusterResults = field(default_factory=ClusterResults)
     # Measures the least that a replicated write can cost on this machine, after each run of the
-    # load LONE_PUT. None if that is not measured.
-    floor: Floor | None = None
-    floor_rows: list[Row] = field(default_factory=list)
+    # load PUT_AT_LEADER. None if that is not measured.
+    floor: FloorBenchmark | None = None
+    floor_results: list[LoadResult] = field(default_factory=list)
 
 
 def main(description: str) -> int:
     if sys.argv[1:2] == ["--kube"]:
         os.execv(sys.executable, [sys.executable, str(ROOT / "scripts/bench-kube"), *sys.argv[2:]])
     args = parse(description, sys.argv[1:])
-    return run(_train if args.train else _compare, args)
+    return run_benchmark(_collect_pgo_profile if args.train else _compare, args)
 
 
 def parse(description: str, words: list[str]) -> Namespace:
     parser = Parser(description)
     add = parser.add_argument
     add("--against", metavar="REVISION")
-    add("--rounds", type=at_least(1), default=5)
-    add("--seconds", type=decimal, default="5")
+    add("--rounds", type=int_at_least(1), default=5)
+    add("--seconds", type=decimal_text, default="5")
     add("--loads", action="append")
     add("--flag", action="append", default=[])
-    add("--consoles", type=at_least(0), default=0)
+    add("--consoles", type=int_at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")
     for switch in ("--interleave", "--together", "--tls", "--users", "--quotas", "--train"):
         add(switch, action="store_true")
-    args = parser.parse_args(_attach_node_flags(words))
+    args = parser.parse_args(_join_flag_values(words))
 
     filters = args.loads or [""]
     args.loads = [name for name in LOADS if any(text in name for text in filters)]
@@ -113,73 +112,82 @@ def parse(description: str, words: list[str]) -> Namespace:
     return args
 
 
-def _attach_node_flags(words: list[str]) -> list[str]:
-    """argparse accepts a value that begins with a dash only after `=`."""
-    attached: list[str] = []
+def _join_flag_values(words: list[str]) -> list[str]:
+    """Turns `--flag VALUE` into `--flag=VALUE`.
+
+    argparse accepts a value that begins with a dash only after `=`.
+    """
+    joined: list[str] = []
     for word in words:
-        if attached[-1:] == ["--flag"]:
-            attached[-1] += f"={word}"
+        if joined[-1:] == ["--flag"]:
+            joined[-1] += f"={word}"
         else:
-            attached.append(word)
-    return attached
+            joined.append(word)
+    return joined
 
 
 def _compare(args: Namespace) -> None:
     quorate = binaries.quorate()
-    this = Side("Quorate", [str(quorate), "node", *args.flag], quorate, HOST, args.consoles)
-    this.has_quotas = args.quotas
+    candidate = ClusterSetup(
+        "Quorate", [str(quorate), "node", *args.flag], quorate, HOST, consoles=args.consoles
+    )
+    candidate.has_quotas = args.quotas
     if args.against or os.environ.get("AGAINST_BINARY"):
         title, program = binaries.baseline_build(args.against)
-        other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
+        baseline = ClusterSetup(title, [str(program), "node"], quorate, BASELINE_HOST)
     else:
         program = binaries.etcd(version=None)
-        other = Side(
-            f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, OTHER_HOST
+        baseline = ClusterSetup(
+            f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, BASELINE_HOST
         )
-    for side in (other, this):
-        side.has_users = args.users
+    for setup in (baseline, candidate):
+        setup.has_users = args.users
 
     with temporary_folder("bench") as folder:
-        if LONE_PUT in args.loads and not args.together:
-            this.floor = Floor(folder)
+        if PUT_AT_LEADER in args.loads and not args.together:
+            candidate.floor = FloorBenchmark(folder)
         if args.tls:
-            _use_tls([other, this], quorate, folder / "certs")
+            _use_tls([baseline, candidate], quorate, folder / "certs")
         if args.interleave or args.together:
-            _measure_interleaved(other, this, args)
+            _measure_interleaved(baseline, candidate, args)
         else:
-            _measure_in_turn(other, this, args)
+            _measure_sequentially(baseline, candidate, args)
 
-    print(table(other.title, other.results, this.results))
-    if this.floor:
-        print(floor_summary(this.floor_rows, this.results))
+    print(table(baseline.title, baseline.results, candidate.results))
+    if candidate.floor:
+        print(floor_summary(candidate.floor_results, candidate.results))
     if args.chart:
-        args.chart.write_text(chart(other.title, other.results, this.results), encoding="utf-8")
+        args.chart.write_text(
+            chart(baseline.title, baseline.results, candidate.results), encoding="utf-8"
+        )
 
 
-def _train(args: Namespace) -> None:
+def _collect_pgo_profile(args: Namespace) -> None:
     """Collects the profile for profile-guided optimization.
 
     Runs the loads on an instrumented build, first in plain text and then with TLS and users.
     """
     quorate = binaries.quorate()
-    plain = Side("plain text", [str(quorate), "node"], quorate, HOST)
-    secure = Side("TLS and users", [str(quorate), "node"], quorate, OTHER_HOST, has_users=True)
+    plain = ClusterSetup("plain text", [str(quorate), "node"], quorate, HOST)
+    secure = ClusterSetup(
+        "TLS and users", [str(quorate), "node"], quorate, BASELINE_HOST, has_users=True
+    )
 
     with temporary_folder("bench") as folder:
         _use_tls([secure], quorate, folder / "certs")
-        for side in (plain, secure):
-            progress(f"training: {side.title}")
-            with _filled_cluster(side) as cluster:
+        for setup in (plain, secure):
+            print_progress(f"training: {setup.title}")
+            with _start_filled_cluster(setup) as cluster:
                 for load in args.loads:
-                    _measure(side, cluster, load, args.seconds)
+                    _measure_and_record(setup, cluster, load, args.seconds)
                 # A process that is killed writes no profile.
                 for node in cluster.nodes:
                     cluster.processes.cleanups.append(node.process.terminate)
 
 
-def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
+def _use_tls(setups: list[ClusterSetup], quorate: Path, certs: Path) -> None:
     """The nodes require certificates, from clients and from each other."""
-    hosts = ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()])
+    hosts = ",".join(["localhost", *EMPTY_CLUSTER_HOSTS, *EMPTY_CLUSTER_HOSTS.values()])
     output_of([quorate, "certs", certs, "--host", hosts])
 
     files = {
@@ -190,93 +198,103 @@ def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
         "peer-key-file": certs / "peer-key.pem",
         "peer-trusted-ca-file": certs / "peer-ca.pem",
     }
-    for side in sides:
-        side.node_command += [
+    for setup in setups:
+        setup.node_command += [
             *flag_arguments(files),
             "--client-cert-auth",
             "--peer-client-cert-auth",
         ]
-        side.credentials = Credentials(
+        setup.credentials = Credentials(
             certs / "client-ca.pem", certs / "user-root.pem", certs / "user-root-key.pem"
         )
 
 
-def _rounds(other: Side, this: Side, count: int) -> Iterator[tuple[str, list[Side]]]:
+def _round_titles_and_orders(
+    baseline: ClusterSetup, candidate: ClusterSetup, count: int
+) -> Iterator[tuple[str, list[ClusterSetup]]]:
     """The order alternates, because the second cluster runs on a warmer machine whose disk may
     still be busy.
     """
     for number in range(1, count + 1):
-        yield f"round {number} of {count}", [other, this] if number % 2 else [this, other]
+        yield (
+            f"round {number} of {count}",
+            [baseline, candidate] if number % 2 else [candidate, baseline],
+        )
 
 
-def _measure_in_turn(other: Side, this: Side, args: Namespace) -> None:
-    for title, order in _rounds(other, this, args.rounds):
-        for side in order:
-            progress(f"{title}: {side.title}")
-            with _filled_cluster(side) as cluster:
+def _measure_sequentially(baseline: ClusterSetup, candidate: ClusterSetup, args: Namespace) -> None:
+    """Starts new clusters in each round, and runs only one of them at a time."""
+    for title, order in _round_titles_and_orders(baseline, candidate, args.rounds):
+        for setup in order:
+            print_progress(f"{title}: {setup.title}")
+            with _start_filled_cluster(setup) as cluster:
                 for load in args.loads:
-                    _measure(side, cluster, load, args.seconds)
+                    _measure_and_record(setup, cluster, load, args.seconds)
 
 
-def _measure_interleaved(other: Side, this: Side, args: Namespace) -> None:
+def _measure_interleaved(baseline: ClusterSetup, candidate: ClusterSetup, args: Namespace) -> None:
+    """Keeps both clusters running, and runs each load on both: in turn, or at once (--together)."""
     with (
         ThreadPoolExecutor() as pool,
-        _filled_cluster(other) as theirs,
-        _filled_cluster(this) as ours,
+        _start_filled_cluster(baseline) as baseline_cluster,
+        _start_filled_cluster(candidate) as candidate_cluster,
     ):
-        clusters = {other: theirs, this: ours}
-        for title, (first, second) in _rounds(other, this, args.rounds):
-            progress(f"{title}: {first.title}, then {second.title}")
+        clusters = {baseline: baseline_cluster, candidate: candidate_cluster}
+        for title, (first, second) in _round_titles_and_orders(baseline, candidate, args.rounds):
+            print_progress(f"{title}: {first.title}, then {second.title}")
             for load in args.loads:
                 if args.together:
-                    concurrent = pool.submit(_measure, first, clusters[first], load, args.seconds)
-                    _measure(second, clusters[second], load, args.seconds)
+                    concurrent = pool.submit(
+                        _measure_and_record, first, clusters[first], load, args.seconds
+                    )
+                    _measure_and_record(second, clusters[second], load, args.seconds)
                     concurrent.result()
                 else:
-                    for side in (first, second):
-                        _measure(side, clusters[side], load, args.seconds)
+                    for setup in (first, second):
+                        _measure_and_record(setup, clusters[setup], load, args.seconds)
 
 
 @contextmanager
-def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
+def _start_filled_cluster(setup: ClusterSetup) -> Iterator[MeasuredCluster]:
     """Starts a cluster and writes every key of the benchmark once. Records its memory usage before
     and after the loads.
     """
-    with empty_cluster(
-        side.node_command, side.client, host=side.host, credentials=side.credentials
+    with start_empty_cluster(
+        setup.node_command, setup.client, host=setup.host, credentials=setup.credentials
     ) as cluster:
-        for number in range(side.consoles):
+        for number in range(setup.consoles):
             cluster.processes.start(
                 f"console-{number + 1}",
                 *_console_command(cluster.nodes[number % len(cluster.nodes)]),
             )
 
+        # --fill writes every key once, and --total 1 ends the load that follows after one put.
         fill = cluster.command("bench", "put", "--clients", 128, "--total", 1, "--fill")
         try:
-            result_of(fill)
+            run_load(fill)
         except Failure:
             # An election on a busy machine can make some writes fail.
-            progress("  filling again")
-            result_of(fill)
-        side.results.filled_mib.append(cluster.memory_mib())
+            print_progress("  filling again")
+            run_load(fill)
+        setup.results.memory_after_fill_mib.append(cluster.memory_mib())
 
         # A single client talks to the first node, which must be a follower in every round.
         cluster.move_leader_to_last_node()
-        if side.has_quotas:
+        if setup.has_quotas:
             for prefix in QUOTA_PREFIXES:
                 output_of(cluster.command("quota", "set", prefix, "--bytes=1GiB", "--keys=100"))
-        if side.has_users:
+        if setup.has_users:
             cluster.enable_authentication()
 
         yield cluster
 
-        # A console that has closed would seem to cost nothing.
+        # Fails if a simulated console has exited, which would make consoles seem to cost nothing.
         cluster.processes.check()
-        side.results.loaded_mib.append(cluster.memory_mib())
+        setup.results.memory_after_loads_mib.append(cluster.memory_mib())
 
 
 def _console_command(node: Node) -> list[object]:
-    """A command that requests what an open console requests."""
+    """A command that simulates an open web console by reading the stream of cluster events."""
     command: list[object] = [
         "curl",
         "--silent",
@@ -293,36 +311,40 @@ def _console_command(node: Node) -> list[object]:
     return [*command, f"{node.client_url}/v1/cluster/events"]
 
 
-def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> Row:
+def _run_and_measure_load(
+    setup: ClusterSetup, cluster: MeasuredCluster, load: str, seconds: str
+) -> LoadResult:
     if load == LARGE_VALUES:
-        with empty_cluster(
-            side.node_command,
-            side.client,
-            host=SPARE_HOSTS[side.host],
-            credentials=side.credentials,
-        ) as empty:
-            if side.has_users:
-                empty.enable_authentication()
-            return empty.measure(LOADS[load], seconds)
+        with start_empty_cluster(
+            setup.node_command,
+            setup.client,
+            host=EMPTY_CLUSTER_HOSTS[setup.host],
+            credentials=setup.credentials,
+        ) as empty_cluster:
+            if setup.has_users:
+                empty_cluster.enable_authentication()
+            return empty_cluster.measure(LOADS[load], seconds)
 
     if load == LIGHT_LOAD:
-        with cluster.renewing_leases(LEASES):
+        with cluster.renewing_leases(LIGHT_LOAD_LEASES):
             return cluster.measure(LOADS[load], seconds)
 
     if load == POD_UPDATES:
         # Create the pods to update. Those that exist stay as they are.
-        result_of(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
-    return cluster.measure(LOADS[load], seconds, at_leader=load == LONE_PUT)
+        run_load(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
+    return cluster.measure(LOADS[load], seconds, at_leader=load == PUT_AT_LEADER)
 
 
-def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
-    row = _run_load(side, cluster, load, seconds)
-    side.results.loads.setdefault(load, []).append(row)
-    progress(
-        f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, "
-        f"CPU {row['cpu_us']:.0f} µs"
+def _measure_and_record(
+    setup: ClusterSetup, cluster: MeasuredCluster, load: str, seconds: str
+) -> None:
+    result = _run_and_measure_load(setup, cluster, load, seconds)
+    setup.results.loads.setdefault(load, []).append(result)
+    print_progress(
+        f"  {load}: {result['ops_per_s']:,.0f} ops/s, p99 {result['p99_ms']:.1f} ms, "
+        f"CPU {result['cpu_us']:.0f} µs"
     )
 
-    if side.floor and load == LONE_PUT:
-        side.floor_rows.append(side.floor.measure(seconds))
-        progress(f"  the floor: {side.floor_rows[-1]['ops_per_s']:,.0f} ops/s")
+    if setup.floor and load == PUT_AT_LEADER:
+        setup.floor_results.append(setup.floor.measure(seconds))
+        print_progress(f"  the floor: {setup.floor_results[-1]['ops_per_s']:,.0f} ops/s")

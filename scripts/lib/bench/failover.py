@@ -1,22 +1,19 @@
-"""scripts/bench-failover: the pause of writes when the leader is killed.
-
-A `Row` is the result of one run of `quorate bench`.
-"""
+"""scripts/bench-failover: the gap in successful writes when the leader is killed."""
 
 from argparse import Namespace
 from statistics import median_low
 
 from launcher import binaries
 
-from .cluster import MeasuredCluster, empty_cluster
-from .command_line import Parser, at_least, progress, run
-from .load import Row, in_background
+from .cluster import MeasuredCluster, start_empty_cluster
+from .command_line import Parser, int_at_least, print_progress, run_benchmark
+from .load import LoadResult, in_background
 
 
 def main(description: str) -> int:
     parser = Parser(description)
-    parser.add_argument("--kills", type=at_least(1), default=10)
-    return run(_measure, parser.parse_args())
+    parser.add_argument("--kills", type=int_at_least(1), default=10)
+    return run_benchmark(_measure, parser.parse_args())
 
 
 def summary(gaps_ms: list[float]) -> str:
@@ -26,28 +23,30 @@ def summary(gaps_ms: list[float]) -> str:
 def _measure(args: Namespace) -> None:
     quorate = binaries.quorate()
     gaps_ms = []
-    with empty_cluster([str(quorate), "node"], quorate) as cluster:
-        for kill in range(1, args.kills + 1):
-            row = _kill_leader(cluster)
+    with start_empty_cluster([str(quorate), "node"], quorate) as cluster:
+        for kill_number in range(1, args.kills + 1):
+            result = _kill_leader_during_load(cluster)
             # The slowest write is one that waited for the new leader.
-            gaps_ms.append(row["max_ms"])
-            progress(
-                f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: "
-                f"{row['errors']}"
+            gaps_ms.append(result["max_ms"])
+            print_progress(
+                f"kill {kill_number}: no write for {result['max_ms']:.0f} ms; unknown outcomes: "
+                f"{result['errors']}"
             )
     print(summary(gaps_ms))
 
 
-def _kill_leader(cluster: MeasuredCluster) -> Row:
+def _kill_leader_during_load(cluster: MeasuredCluster) -> LoadResult:
     """Kills the leader during a load, restarts it afterwards, and returns the load's result."""
     cluster.wait_until_ready()
     leader = cluster.leader()
 
-    writes = cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)
-    with in_background(writes) as load:
+    load_command = cluster.command(
+        "bench", "put", "--clients", 8, "--duration", "4s", without=leader
+    )
+    with in_background(load_command) as load:
         cluster.processes.sleep(1)
         leader.process.kill()
-        row = load.result()
+        result = load.result()
 
     leader.process.start()
-    return row
+    return result

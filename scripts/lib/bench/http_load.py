@@ -9,17 +9,17 @@ from statistics import median
 
 from launcher.processes import Failure, output_of
 
-MICROSECONDS = {"us": 1, "ms": 1e3, "s": 1e6}
+MICROSECONDS_PER_UNIT = {"us": 1, "ms": 1e3, "s": 1e6}
 REQUESTS_PER_TURN = 100
 
 
 @dataclass(frozen=True)
 class Sample:
-    per_second: float
+    requests_per_second: float
     median_us: float
 
 
-def wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
+def run_wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
     return parse_wrk(
         name, output_of(["wrk", "--latency", "-t1", f"-c{clients}", f"-d{seconds}s", *arguments])
     )
@@ -33,25 +33,26 @@ def parse_wrk(name: str, output: str) -> Sample:
     rate = re.search(r"^Requests/sec: *([\d.]+)", output, re.MULTILINE)
     if not latency or not rate:
         raise Failure(f"wrk printed no results ({name}):\n{output}")
-    return Sample(float(rate[1]), float(latency[1]) * MICROSECONDS[latency[2]])
+    median_latency, unit = latency.groups()
+    return Sample(float(rate[1]), float(median_latency) * MICROSECONDS_PER_UNIT[unit])
 
 
 def measure_alternately(addresses: dict[str, str], seconds: float) -> dict[str, float]:
     """The median latency in microseconds of the home page at each address."""
-    times: dict[str, list[float]] = {name: [] for name in addresses}
+    latencies_us: dict[str, list[float]] = {name: [] for name in addresses}
     with ExitStack() as stack:
         clients = {
             name: stack.enter_context(_connect(address)) for name, address in addresses.items()
         }
 
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
             for name, client in clients.items():
                 for _ in range(REQUESTS_PER_TURN):
                     start = time.perf_counter()
-                    _request(client)
-                    times[name].append((time.perf_counter() - start) * 1e6)
-    return {name: median(values) for name, values in times.items()}
+                    _get_home_page(client)
+                    latencies_us[name].append((time.perf_counter() - start) * 1e6)
+    return {name: median(values) for name, values in latencies_us.items()}
 
 
 def _connect(address: str) -> socket.socket:
@@ -59,7 +60,7 @@ def _connect(address: str) -> socket.socket:
     return socket.create_connection((host, int(port)))
 
 
-def _request(client: socket.socket) -> None:
+def _get_home_page(client: socket.socket) -> None:
     """Requests the home page, and reads the whole response.
 
     http.client is not used, because its time for parsing headers would count against the proxy that
@@ -71,5 +72,5 @@ def _request(client: socket.socket) -> None:
     length = re.search(rb"content-length: (\d+)", head)
     if not head.startswith(b"HTTP/1.1 200") or not length:
         raise Failure(f"unexpected response: {head!r}")
-    if missing := int(length[1]) - len(body):
-        client.recv(missing, socket.MSG_WAITALL)
+    if missing_bytes := int(length[1]) - len(body):
+        client.recv(missing_bytes, socket.MSG_WAITALL)

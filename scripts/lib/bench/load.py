@@ -10,10 +10,12 @@ from typing import Any
 from launcher.processes import Failure
 
 # The last row of the load's report, such as `ops_per_s` and `p99_ms`, and the number of `errors`.
-Row = dict[str, Any]
+LoadResult = dict[str, Any]
 
 
 class Load:
+    """A running `quorate bench` process."""
+
     def __init__(self, command: list[str]) -> None:
         self._command = [*command, "-w", "json"]
         self.child = subprocess.Popen(
@@ -24,7 +26,7 @@ class Load:
         return self.child.poll() is not None
 
     def interrupt(self) -> None:
-        """Ends it early. It still has a result."""
+        """Ends the load early. It still reports a result."""
         self.child.send_signal(signal.SIGINT)
 
     def skip_phase(self) -> None:
@@ -32,8 +34,8 @@ class Load:
         assert self.child.stdout
         self.child.stdout.readline()
 
-    def result(self) -> Row:
-        """Waits for its end."""
+    def result(self) -> LoadResult:
+        """Waits until the load ends, and returns its result."""
         assert self.child.stdout
         output = self.child.stdout.read()
         if self.child.wait() != 0:
@@ -52,6 +54,6 @@ def in_background(command: list[str]) -> Iterator[Load]:
             load.child.kill()
 
 
-def result_of(command: list[str]) -> Row:
+def run_load(command: list[str]) -> LoadResult:
     with in_background(command) as load:
         return load.result()

@@ -19,7 +19,7 @@ STATIC_PORT = STORE_PORT + 90
 HAPROXY_PORT = STORE_PORT + 91
 PLAIN_HAPROXY_PORT = STORE_PORT + 92
 # The number of products in the shop's initial catalog.
-PRODUCTS = 12
+PRODUCT_COUNT = 12
 CALL_SECONDS_MAX = 60
 
 HAPROXY_CONFIG = f"""\
@@ -69,7 +69,7 @@ class Shop:
         # The second storefront may log in later than the first.
         processes.wait_until(
             "both storefronts are announced",
-            lambda: all("announced" in self._log(number) for number in (1, 2)),
+            lambda: all("announced" in self._storefront_log(number) for number in (1, 2)),
         )
 
         processes.start(
@@ -78,7 +78,8 @@ class Shop:
 
         config = processes.folder / "haproxy.cfg"
         servers = [
-            f"  server storefront-{number} {self.storefront(number)} check\n" for number in (1, 2)
+            f"  server storefront-{number} {self.storefront_address(number)} check\n"
+            for number in (1, 2)
         ]
         config.write_text(HAPROXY_CONFIG + "".join(servers))
         processes.start("haproxy", "haproxy", "-f", config)
@@ -87,9 +88,9 @@ class Shop:
             lambda: _get(STATIC_PORT, "/").is_ok and _get(HAPROXY_PORT, "/").is_ok,
         )
 
-    def storefront(self, number: int) -> str:
+    def storefront_address(self, number: int) -> str:
         """The address of a storefront, which is read from its log."""
-        return str(re.findall(r"http://(127[\d.]+:\d+)", self._log(number))[-1])
+        return str(re.findall(r"http://(127[\d.]+:\d+)", self._storefront_log(number))[-1])
 
     def password(self, user: str) -> str:
         return (self._data / "secrets" / user).read_text().strip()
@@ -97,7 +98,7 @@ class Shop:
     def prepare_orders(self) -> Path:
         """Adds a customer and a product that does not run out.
 
-        Returns a script with which wrk orders it.
+        Returns a Lua script that makes wrk order this product.
         """
         customer = {"username": "bench", "password": "correct horse"}
         _post("/register", customer | {"email": "bench@example.com"})
@@ -126,14 +127,14 @@ wrk.body = '{json.dumps(order, separators=(",", ":"))}'
 """)
         return script
 
-    def _log(self, storefront: int) -> str:
+    def _storefront_log(self, storefront: int) -> str:
         log = self._data / f"cluster/logs/storefront-{storefront}.log"
         return log.read_text(errors="replace") if log.exists() else ""
 
 
 def _has_products() -> bool:
     response = _get(BALANCER_PORT, "/products")
-    return response.is_ok and len(response.json()["products"]) == PRODUCTS
+    return response.is_ok and len(response.json()["products"]) == PRODUCT_COUNT
 
 
 def _save_home_page(file: Path) -> bool:
@@ -142,9 +143,14 @@ def _save_home_page(file: Path) -> bool:
     return response.is_ok
 
 
+def _plain_http_client(port: int) -> Client:
+    no_tls = None
+    return Client(port, no_tls, CALL_SECONDS_MAX)
+
+
 def _get(port: int, path: str) -> Response:
-    return Client(port, None, CALL_SECONDS_MAX).call_once("GET", path)
+    return _plain_http_client(port).call_once("GET", path)
 
 
 def _post(path: str, body: object, token: str | None = None) -> Any:
-    return Client(BALANCER_PORT, None, CALL_SECONDS_MAX).call_once("POST", path, body, token).json()
+    return _plain_http_client(BALANCER_PORT).call_once("POST", path, body, token).json()

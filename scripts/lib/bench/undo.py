@@ -1,7 +1,5 @@
-"""scripts/bench-undo: how long it takes to undo a large deletion, and what that does to other
+"""scripts/bench-undo: how long it takes to undo a large deletion, and how that affects other
 writes.
-
-A `Row` is the result of one run of `quorate bench`.
 """
 
 import hashlib
@@ -15,15 +13,15 @@ from pathlib import Path
 from launcher import binaries
 from launcher.processes import Failure, output_of
 
-from .cluster import MeasuredCluster, empty_cluster
-from .command_line import Parser, at_least, decimal, progress, run
-from .load import Row, in_background, result_of
+from .cluster import MeasuredCluster, start_empty_cluster
+from .command_line import Parser, decimal_text, int_at_least, print_progress, run_benchmark
+from .load import LoadResult, in_background, run_load
 
 PREFIX = "quorate-bench/live/"
 VALUE_BYTES = 3000
 POLL_SECONDS = 0.2
 # The lines of an export before its keys. They are not compared, because one has the revision.
-HEAD_LINES = 3
+EXPORT_HEADER_LINES = 3
 
 
 def main(description: str) -> int:
@@ -31,17 +29,19 @@ def main(description: str) -> int:
     add = parser.add_argument
     add(
         "--mib",
-        type=lambda text: [at_least(1)(size) for size in text.split(",")],
+        type=lambda text: [int_at_least(1)(size) for size in text.split(",")],
         default=[256, 1024],
     )
-    add("--rate", type=decimal, default="500")
-    add("--seconds", type=decimal, default="20")
+    add("--rate", type=decimal_text, default="500")
+    add("--seconds", type=decimal_text, default="20")
     add("--kill-leader", action="store_true")
     add("--import", action="store_true", dest="imports")
-    return run(_measure_all, parser.parse_args())
+    return run_benchmark(_measure_all, parser.parse_args())
 
 
-def summary(mib: int, seconds: float, memory_mib: int, before: Row, meanwhile: Row) -> str:
+def summary(
+    mib: int, seconds: float, memory_mib: int, before: LoadResult, meanwhile: LoadResult
+) -> str:
     return (
         f"{mib} MiB: {seconds:.1f} s, {mib / seconds:.1f} MiB/s, {memory_mib} MiB of memory; "
         "other writes: "
@@ -54,42 +54,44 @@ def summary(mib: int, seconds: float, memory_mib: int, before: Row, meanwhile: R
 def _measure_all(args: Namespace) -> None:
     quorate = binaries.quorate()
     for mib in args.mib:
-        with empty_cluster(
-            [str(quorate), "node", f"--quota-backend-bytes={(2048 + 3 * mib) << 20}"], quorate
+        # Leaves room for the deleted values, their restored copies and the writes of the loads.
+        quota_mib = 2048 + 3 * mib
+        with start_empty_cluster(
+            [str(quorate), "node", f"--quota-backend-bytes={quota_mib << 20}"], quorate
         ) as cluster:
             _measure(cluster, mib, args)
 
 
 def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
-    keys = (mib << 20) // VALUE_BYTES
+    key_count = (mib << 20) // VALUE_BYTES
     file = cluster.processes.folder / "export.json"
 
-    progress(f"writing {mib} MiB …")
+    print_progress(f"writing {mib} MiB …")
     fill = (
-        f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1 "
+        f"put --clients 32 --key-count {key_count} --value-size {VALUE_BYTES} --fill --total 1 "
         "--command-timeout 60s"
     )
     output_of(cluster.command("bench", *fill.split(), "--prefix", PREFIX))
-    original = _export(cluster, file)
+    original_hash = _export_and_hash(cluster, file)
 
     deletion = output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json"))
     deletion_revision = json.loads(deletion)["header"]["revision"]
-    # Lets the nodes finish background work, such as compressing the values, before the measurement.
-    result_of(_write_load_command(cluster, args.rate, args.seconds))
-    before = result_of(_write_load_command(cluster, args.rate, args.seconds))
+    # The first run is a warm-up, during which the nodes finish background work such as compression.
+    run_load(_write_load_command(cluster, args.rate, args.seconds))
+    before = run_load(_write_load_command(cluster, args.rate, args.seconds))
 
-    progress("bringing it back …")
-    recovery = ("import", file) if args.imports else ("undo", deletion_revision)
-    command = cluster.command(*recovery, "--yes", "--in-parts")
+    print_progress("bringing it back …")
+    recovery_words = ("import", file) if args.imports else ("undo", deletion_revision)
+    command = cluster.command(*recovery_words, "--yes", "--in-parts")
     # The duration is only an upper limit: the load is interrupted when the command has ended.
-    with in_background(_write_load_command(cluster, args.rate, 600 + mib)) as load:
-        seconds, memory_mib = _measure_command(
-            cluster, command, keys // 3 if args.kill_leader else None
-        )
+    load_seconds_max = 600 + mib
+    kill_after_keys = key_count // 3 if args.kill_leader else None
+    with in_background(_write_load_command(cluster, args.rate, load_seconds_max)) as load:
+        seconds, memory_mib = _measure_command(cluster, command, kill_after_keys)
         load.interrupt()
         meanwhile = load.result()
 
-    if _export(cluster, file) != original:
+    if _export_and_hash(cluster, file) != original_hash:
         raise Failure("the keys differ from the original")
     print(summary(mib, seconds, memory_mib, before, meanwhile), flush=True)
 
@@ -109,14 +111,14 @@ def _write_load_command(cluster: MeasuredCluster, rate: str, seconds: object) ->
     )
 
 
-def _export(cluster: MeasuredCluster, file: Path) -> bytes:
+def _export_and_hash(cluster: MeasuredCluster, file: Path) -> bytes:
     """Exports the prefix to `file`, and returns a hash of its keys and values."""
     with file.open("w+b") as out:
         subprocess.run(cluster.command("export", PREFIX), stdout=out, check=True)
-        # Otherwise the system would write it during the measurement.
+        # Otherwise the kernel would flush the file during the measurement.
         os.fsync(out.fileno())
         out.seek(0)
-        for _ in range(HEAD_LINES):
+        for _ in range(EXPORT_HEADER_LINES):
             out.readline()
         return hashlib.file_digest(out, "sha256").digest()
 
@@ -126,7 +128,7 @@ def _measure_command(
 ) -> tuple[float, int]:
     """Returns the seconds that the command takes, and its peak memory in MiB.
 
-    Kills the leader once `kill_after_keys` keys are back, unless that is None.
+    Kills the leader once `kill_after_keys` keys are restored, unless that is None.
     """
     started = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
@@ -136,9 +138,10 @@ def _measure_command(
                 if process.poll() is not None:
                     raise Failure("the command has ended before the leader was killed")
                 cluster.processes.sleep(POLL_SECONDS)
-            progress("killing the leader")
+            print_progress("killing the leader")
             cluster.leader().process.kill()
 
+        # Unlike `process.wait`, this also returns the resource usage.
         _, status, usage = os.wait4(process.pid, 0)
     if status != 0:
         raise Failure(f"the command has failed with exit code {os.waitstatus_to_exitcode(status)}")

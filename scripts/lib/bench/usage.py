@@ -8,6 +8,11 @@ from pathlib import Path
 
 from launcher.processes import Failure
 
+# The kind of Linux CPU clock that counts the time on a CPU in nanoseconds.
+CPUCLOCK_SCHED = 2
+# The unit of `st_blocks`.
+STAT_BLOCK_BYTES = 512
+
 
 @dataclass(frozen=True)
 class Usage:
@@ -23,9 +28,11 @@ class Usage:
 
 
 def cpu_seconds(pid: int) -> float:
-    # This is how Linux encodes the ID of a process's CPU clock, as clock_getcpuclockid returns it.
-    # /proc counts only hundredths of a second.
-    return time.clock_gettime(~pid << 3 | 2)
+    """Reads the CPU clock of a process, because /proc counts only hundredths of a second."""
+    # Python lacks clock_getcpuclockid, so this builds the clock's ID as Linux does: the inverted
+    # PID, followed by three bits for the kind of clock.
+    clock_id = ~pid << 3 | CPUCLOCK_SCHED
+    return time.clock_gettime(clock_id)
 
 
 def context_switches(pid: int) -> dict[str, int]:
@@ -72,4 +79,4 @@ def _disk_bytes(folder: Path) -> int:
                 blocks += Path(parent, name).stat().st_blocks
             except FileNotFoundError:
                 continue
-    return blocks * 512
+    return blocks * STAT_BLOCK_BYTES

@@ -1,4 +1,4 @@
-"""scripts/bench-web: what the balancer adds to a page, and the shop to a put.
+"""scripts/bench-web: the latency that the balancer adds to a page, and the shop to a put.
 
 The pages come from a storefront, which is a web server of the example shop.
 """
@@ -12,9 +12,9 @@ from statistics import median
 
 from launcher.processes import HOST, Failure, temporary_processes
 
-from .command_line import Parser, at_least, progress, run
-from .http_load import Sample, measure_alternately, wrk
-from .load import result_of
+from .command_line import Parser, int_at_least, print_progress, run_benchmark
+from .http_load import Sample, measure_alternately, run_wrk
+from .load import run_load
 from .shop import (
     BALANCER_PORT,
     HAPROXY_PORT,
@@ -24,30 +24,39 @@ from .shop import (
     Shop,
 )
 
-BUILD = (
+BUILD_COMMAND = (
     "cargo build --profile dist --locked -p quorate -p example-shop -p example-service --bins "
     "--example static_page"
 )
+# Latency is measured with one client, and throughput with many.
+ONE_CLIENT = 1
+MANY_CLIENTS = 32
 PROXIES = {
     "haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}",
     "haproxy": f"{HOST}:{HAPROXY_PORT}",
     "quorate": f"{HOST}:{BALANCER_PORT}",
 }
 
-# A sample of each round, by the name of what was measured.
-Samples = dict[str, list[Sample]]
+# For the name of each server or operation, one sample per round.
+SamplesByName = dict[str, list[Sample]]
 
 
 def main(description: str) -> int:
     parser = Parser(description)
-    parser.add_argument("--rounds", type=at_least(1), default=5)
-    parser.add_argument("--seconds", type=at_least(1), default=3)
+    parser.add_argument("--rounds", type=int_at_least(1), default=5)
+    parser.add_argument("--seconds", type=int_at_least(1), default=3)
     parser.add_argument("--binaries", type=Path, metavar="DIR")
-    return run(_measure, parser.parse_args())
+    return run_benchmark(_measure, parser.parse_args())
 
 
-def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str, float]) -> str:
-    """`pages` has the samples by the number of clients."""
+def summary(
+    pages: dict[int, SamplesByName], writes: SamplesByName, alternating_us: dict[str, float]
+) -> str:
+    """Formats the report.
+
+    The keys of `pages` are numbers of clients. `alternating_us` has the median latency of each
+    server for a single client that alternates between all of them.
+    """
 
     def latency(samples: list[Sample]) -> str:
         return _median_and_range([sample.median_us for sample in samples])
@@ -56,18 +65,18 @@ def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str
         "| through | pages/s, 32 clients | median latency in µs, 1 client |",
         "| --- | --- | --- |",
     ]
-    for name, samples in pages[32].items():
-        rate = _median_and_range([sample.per_second for sample in samples])
-        lines.append(f"| {name} | {rate} | {latency(pages[1][name])} |")
+    for name, samples in pages[MANY_CLIENTS].items():
+        rate = _median_and_range([sample.requests_per_second for sample in samples])
+        lines.append(f"| {name} | {rate} | {latency(pages[ONE_CLIENT][name])} |")
 
     lines.append(
         f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: "
         f"{latency(writes['put'])}"
     )
-    added = ", ".join(
+    added_latencies = ", ".join(
         f"{name} {alternating_us[name] - alternating_us['storefront']:.1f}" for name in PROXIES
     )
-    lines.append(f"Added latency in µs, one client that alternates: {added}")
+    lines.append(f"Added latency in µs, one client that alternates: {added_latencies}")
     return "\n".join(lines)
 
 
@@ -85,7 +94,7 @@ def _measure(args: Namespace) -> None:
         shop = Shop(processes, binaries)
         shop.start()
 
-        addresses = {"storefront": shop.storefront(1), **PROXIES}
+        addresses = {"storefront": shop.storefront_address(1), **PROXIES}
         pages = _measure_pages(addresses, args)
         # The latencies of the proxies differ by less than the noise between rounds, so they are
         # compared with a client that alternates quickly.
@@ -97,13 +106,13 @@ def _measure(args: Namespace) -> None:
 
 
 def _build() -> Path:
-    if subprocess.run(BUILD.split(), check=False).returncode != 0:
+    if subprocess.run(BUILD_COMMAND.split(), check=False).returncode != 0:
         raise Failure("the build failed")
     return Path("target/dist")
 
 
-def _measure_pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
-    requests = {
+def _measure_pages(addresses: dict[str, str], args: Namespace) -> dict[int, SamplesByName]:
+    wrk_arguments = {
         # The baseline: a server that only returns a saved copy of the page.
         "axum": [f"http://{HOST}:{STATIC_PORT}/"],
         # The balancer caches the page only for visitors without cookies.
@@ -114,16 +123,19 @@ def _measure_pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samp
         "quorate-cache": [f"http://{HOST}:{BALANCER_PORT}/"],
     }
 
-    pages: dict[int, Samples] = {1: defaultdict(list), 32: defaultdict(list)}
+    pages: dict[int, SamplesByName] = {
+        ONE_CLIENT: defaultdict(list),
+        MANY_CLIENTS: defaultdict(list),
+    }
     for number in range(1, args.rounds + 1):
-        progress(f"pages, round {number} of {args.rounds}")
+        print_progress(f"pages, round {number} of {args.rounds}")
         for clients, samples in pages.items():
-            for name, request in requests.items():
-                samples[name].append(wrk(name, clients, args.seconds, *request))
+            for name, arguments in wrk_arguments.items():
+                samples[name].append(run_wrk(name, clients, args.seconds, *arguments))
     return pages
 
 
-def _measure_writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
+def _measure_writes(shop: Shop, quorate: Path, args: Namespace) -> SamplesByName:
     script = shop.prepare_orders()
     client = [
         str(quorate),
@@ -133,14 +145,14 @@ def _measure_writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
         f"{HOST}:{STORE_PORT}",
     ]
 
-    samples: Samples = defaultdict(list)
+    samples: SamplesByName = defaultdict(list)
     for number in range(1, args.rounds + 1):
-        progress(f"orders, round {number} of {args.rounds}")
-        puts = result_of(
+        print_progress(f"orders, round {number} of {args.rounds}")
+        puts = run_load(
             [*client, "bench", "put", "--clients", "1", "--duration", f"{args.seconds}s"]
         )
         samples["put"].append(Sample(puts["ops_per_s"], puts["p50_ms"] * 1000))
 
         url = f"http://{HOST}:{BALANCER_PORT}/orders"
-        samples["order"].append(wrk("order", 1, args.seconds, "-s", str(script), url))
+        samples["order"].append(run_wrk("order", ONE_CLIENT, args.seconds, "-s", str(script), url))
     return samples

@@ -1,1 +1,1 @@
-"""The parts of scripts/chart-trial."""
+"""The parts of scripts/chart-trial, which tests the Helm chart on a local Kubernetes cluster."""

@@ -1,4 +1,4 @@
-"""A client of the JSON gateway, at a service or a pod."""
+"""A client of etcd's JSON gateway, which connects to a Kubernetes service or to a pod."""
 
 import ssl
 from dataclasses import replace
@@ -9,18 +9,18 @@ PORT = 2379
 CALL_SECONDS_MAX = 10
 
 
-class Gateway:
-    """Each call has a new connection, so that a service leads it to any pod that is ready."""
+class GatewayClient:
+    """Opens a new connection for each call, so that a service can route it to any ready pod."""
 
     def __init__(self, host: str, tls: ssl.SSLContext | None, password: str | None) -> None:
-        """With a password, it logs in as root."""
+        """With a password, the client logs in as root."""
         self.host = host
         self.name = host.partition(".")[0]
         self._tls = tls
         self._password = password
         self._token: str | None = None
 
-    def log_in(self) -> Response | None:
+    def _log_in_if_needed(self) -> Response | None:
         """Logs in if there is a password and no token. Returns the response only if that fails."""
         if self._password and not self._token:
             response = self._send(
@@ -32,14 +32,17 @@ class Gateway:
         return None
 
     def call(self, method: str, request: object) -> Response:
-        return self.log_in() or self._send("POST", f"/v3/{method}", request)
+        failed_login = self._log_in_if_needed()
+        return failed_login or self._send("POST", f"/v3/{method}", request)
 
     def get(self, path: str) -> Response:
-        return self.log_in() or self._send("GET", path, None)
+        failed_login = self._log_in_if_needed()
+        return failed_login or self._send("GET", path, body=None)
 
     def _send(self, method: str, path: str, body: object) -> Response:
         client = Client(PORT, self._tls, CALL_SECONDS_MAX, self.host)
         response = client.call_once(method, path, body, self._token)
+        # The token is not valid any more, so the next call logs in again.
         if response.status == 401:
             self._token = None
         return response

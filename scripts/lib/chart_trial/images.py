@@ -14,43 +14,52 @@ from launcher.processes import (
 
 EARLIER_RELEASE = "0.1.4"
 REPOSITORY = "quorate-chart-trial"
+# The tags of the images of EARLIER_RELEASE and of this source tree.
+EARLIER_TAG = "earlier"
+CURRENT_TAG = "today"
 
 
 def export_earlier_release(folder: Path) -> Path:
-    """Writes its Dockerfile and its chart to a folder, and returns the chart."""
-    export = (
+    """Writes the Dockerfile and chart of EARLIER_RELEASE to `folder`. Returns the chart's path."""
+    export_script = (
         'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
         'deploy | tar -x -C "$2"'
     )
-    stdout_of(["bash", "-c", export, "bash", EARLIER_RELEASE, folder], ROOT)
+    stdout_of(["bash", "-c", export_script, "bash", EARLIER_RELEASE, folder], ROOT)
     return folder / "deploy/helm/quorate"
 
 
-def build(tag: str, tree: Path, program: Path) -> None:
-    """Uses the Dockerfile of a tree.
+def build(tag: str, source_tree: Path, program: Path) -> None:
+    """Builds an image of `program` with the Dockerfile in `source_tree`.
 
-    Docker keeps the image until the program or that file changes.
+    An existing image is reused if neither the program nor the Dockerfile has changed.
     """
-    name, dockerfile = f"{REPOSITORY}:{tag}", (tree / "Dockerfile").read_text()
-    label = f"source={hashlib.sha256(dockerfile.encode() + program.read_bytes()).hexdigest()}"
-    if output_of(["docker", "images", "--quiet", f"--filter=label={label}", name]):
+    name, dockerfile = f"{REPOSITORY}:{tag}", (source_tree / "Dockerfile").read_text()
+    content_label = (
+        f"source={hashlib.sha256(dockerfile.encode() + program.read_bytes()).hexdigest()}"
+    )
+    if output_of(["docker", "images", "--quiet", f"--filter=label={content_label}", name]):
         return
 
     log_progress(f"building the image {name}")
     if output_of(["docker", "images", "--quiet", name]):
         output_of(["docker", "rmi", name])
-    base = stdout_of([ROOT / "scripts/base-images", "for", program], ROOT)
+    base_image = stdout_of([ROOT / "scripts/base-images", "for", program], ROOT)
     with temporary_folder("image") as context:
         # The earlier release's Dockerfile has no build argument for its base image.
         (context / "Dockerfile").write_text(
-            dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base}")
+            dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base_image}")
         )
-        # The Dockerfile labels its build stages with the name of this file, and the prune below
-        # selects them by that label.
+        # The program is copied under the name REPOSITORY. The Dockerfile labels its build stages
+        # with that name (PREBUILT), and `docker image prune` below selects them by that label.
         shutil.copy(program, context / REPOSITORY)
         arguments = [
             f"--build-arg={argument}"
-            for argument in [f"BUILDER={base}", f"RUNTIME={base}", f"PREBUILT={REPOSITORY}"]
+            for argument in [
+                f"BUILDER={base_image}",
+                f"RUNTIME={base_image}",
+                f"PREBUILT={REPOSITORY}",
+            ]
         ]
         output_of(
             [
@@ -59,7 +68,7 @@ def build(tag: str, tree: Path, program: Path) -> None:
                 "--force-rm",
                 "--network=none",
                 f"--tag={name}",
-                f"--label={label}",
+                f"--label={content_label}",
                 *arguments,
                 context,
             ]

@@ -1,4 +1,4 @@
-"""Starts Kubernetes on Quorate in a namespace for network and mounts, and runs scenarios in it.
+"""Starts Kubernetes on Quorate in Linux network and mount namespaces, and runs scenarios in it.
 
 A `Trial` is one run of a scenario. The `Machine` is the only Kubernetes node, and runs the pods in
 Docker in place of a kubelet.
@@ -23,20 +23,24 @@ from .namespace import Namespace
 from .network import Network
 from .pods.machine import Machine
 from .scenarios import SCENARIOS
-from .trial import RESULTS, Trial
+from .trial import RESULTS_FOLDER, Trial
 
 
-def run(python: list[str], names: list[str], program_paths: dict[str, Path]) -> None:
+def run_in_namespaces(
+    python_command: list[str], scenario_names: list[str], program_paths: dict[str, Path]
+) -> None:
     """Runs scenarios in a child process, in new network and mount namespaces.
 
-    `python` is the command that starts Python in them. The scenarios must all have the same address
-    family. `program_paths` maps environment variables, such as MINIO, to programs.
+    `python_command` is the command that starts Python in them. The scenarios must all have the same
+    address family. `program_paths` maps environment variables, such as MINIO, to programs.
     """
     variables = {name: str(path) for name, path in program_paths.items()}
     variables["PYTHONPATH"] = str(ROOT / "scripts/lib")
 
-    call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
-    child = subprocess.Popen([*python, "-c", call, *names], env=os.environ | variables)
+    child_code = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
+    child = subprocess.Popen(
+        [*python_command, "-c", child_code, *scenario_names], env=os.environ | variables
+    )
     try:
         child.wait()
     finally:
@@ -44,25 +48,26 @@ def run(python: list[str], names: list[str], program_paths: dict[str, Path]) -> 
         child.wait()
 
 
-def main(names: list[str]) -> None:
-    """The entry point of the child process of `run`.
+def main(scenario_names: list[str]) -> None:
+    """The entry point of the child process of `run_in_namespaces`.
 
     Nothing else may call it, because it reconfigures the network of its namespace.
     """
-    sys.exit(exit_code(partial(_run_scenarios, names)))
+    sys.exit(exit_code(partial(_run_scenarios, scenario_names)))
 
 
-def _run_scenarios(names: list[str]) -> None:
-    family = SCENARIOS[names[0]].family
+def _run_scenarios(scenario_names: list[str]) -> None:
+    family = SCENARIOS[scenario_names[0]].family
     with processes_with_kept_logs(f"chart-trial/kubernetes-ipv{family.version}") as processes:
         network = Network(family, processes)
-        plane = _start_kubernetes(network, processes)
-        machine = Machine(plane, network, processes, RESULTS)
+        control_plane = _start_kubernetes(network, processes)
+        machine = Machine(control_plane, network, processes, RESULTS_FOLDER)
         machine.start()
 
-        for name in names:
+        for name in scenario_names:
             log_progress(f"{name}: {SCENARIOS[name].run.__doc__}")
-            Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
+            kubernetes_namespace = Namespace(name, control_plane, machine, processes)
+            Trial(kubernetes_namespace, family).run(SCENARIOS[name].run)
 
 
 def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
@@ -71,16 +76,20 @@ def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
         f"starting Kubernetes {programs.KUBERNETES_VERSION} with IPv{family.version}, on Quorate"
     )
     network.create()
-    kubeadm = Kubeadm(programs.kubernetes(), processes.folder, processes.reserve_port(), {})
+    etcd_config: dict[str, object] = {}
+    kubeadm = Kubeadm(
+        programs.kubernetes(), processes.folder, processes.reserve_port(), etcd_config
+    )
     kubeadm.write_files()
 
-    # With one node, a busy machine causes no elections. scripts/kubernetes breaks a store of three.
-    kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
+    # With one node, a busy machine causes no elections. Faults in a store of three nodes are tested
+    # by scripts/kubernetes instead.
+    kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], etcd_config)
     urls = Store(kind, kubeadm, processes, size=1).start_for_api_server()
 
-    plane = ControlPlane(kubeadm, processes)
-    plane.start(
+    control_plane = ControlPlane(kubeadm, processes)
+    control_plane.start(
         urls,
-        {"advertise-address": family.host_address, "service-cluster-ip-range": family.services},
+        {"advertise-address": family.host_address, "service-cluster-ip-range": family.service_cidr},
     )
-    return plane
+    return control_plane

@@ -11,13 +11,14 @@ from launcher import binaries
 from launcher.client import Client, tls_context
 from launcher.processes import Failure
 
-from .gateway import CALL_SECONDS_MAX, Gateway
+from .gateway import CALL_SECONDS_MAX, GatewayClient
 from .lifecycle import run_rolling_update
+from .load import SCENARIO_CLIENT_ID
 from .namespace import POLL_SECONDS
 from .release import Release, is_ready
 from .trial import Trial
 
-SECRETS = {
+PEM_FILES_BY_SECRET = {
     "quorate-client-tls": ["client-ca", "server", "server-key", "client", "client-key"],
     "quorate-peer-tls": ["peer-ca", "peer", "peer-key"],
 }
@@ -27,35 +28,34 @@ WEB_PORT = 8080
 def tls(trial: Trial) -> None:
     """production.yaml, with TLS and users; a rolling update; a backup, and a new release from it"""
     namespace, certs = trial.namespace, trial.namespace.folder / "certs"
-    # As in the manual.
-    services = f"{namespace.name}.svc"
+    # The host names that the documentation lists for the certificates.
+    service_domain = f"{namespace.name}.svc"
     hosts = (
-        f"quorate,quorate-balancer,*.{services},*.{services}.cluster.local,"
-        f"*.quorate-headless.{services}.cluster.local"
+        f"quorate,quorate-balancer,*.{service_domain},*.{service_domain}.cluster.local,"
+        f"*.quorate-headless.{service_domain}.cluster.local"
     )
     namespace.run(binaries.quorate(), "certs", certs, f"--host={hosts}")
-    for secret, files in SECRETS.items():
+    for secret, pem_files in PEM_FILES_BY_SECRET.items():
         namespace.kubectl(
             "create",
             "secret",
             "generic",
             secret,
-            *(f"--from-file={certs / file}.pem" for file in files),
+            *(f"--from-file={certs / file}.pem" for file in pem_files),
         )
 
     release = trial.new_release()
-    release.files = [CHART.parent / "examples/production.yaml"]
+    release.values_files = [CHART.parent / "examples/production.yaml"]
     release.tls = tls_context(
         certs / "client-ca.pem", certs / "client.pem", certs / "client-key.pem"
     )
     trial.install(release)
 
     _check_balancers_and_web_apps(trial, release)
-    if (
-        Gateway(release.service_client().host, None, release.password)
-        .call("maintenance/status", {})
-        .is_ok
-    ):
+    client_without_tls = GatewayClient(
+        release.service_client().host, tls=None, password=release.password
+    )
+    if client_without_tls.call("maintenance/status", {}).is_ok:
         raise Failure("a node has answered without TLS")
 
     run_rolling_update(trial, release)
@@ -77,21 +77,23 @@ def ipv6(trial: Trial) -> None:
 
 
 def _check_balancers_and_web_apps(trial: Trial, release: Release) -> None:
-    def are_ready(component: str) -> bool:
+    def has_two_ready_pods(component: str) -> bool:
         pods = trial.namespace.pods(f"app.kubernetes.io/component={component}")
         return [is_ready(pod) for pod in pods] == [True, True]
 
     with trial.step("using balancers and web apps"):
         for component in ["webapp", "balancer"]:
             trial.processes.wait_until(
-                f"two pods of {component} are ready", partial(are_ready, component), POLL_SECONDS
+                f"two pods of {component} are ready",
+                partial(has_two_ready_pods, component),
+                POLL_SECONDS,
             )
 
         trial.load.add_writers(partial(release.service_client, "-balancer"))
         balancer = release.service_client("-balancer")
-        # The 0 is the client ID under which the history records the scenario's own requests.
         release.wait_for(
-            "a balancer passes a write on", partial(trial.history.put, 0, balancer, "balancer")
+            "a balancer passes a write on",
+            partial(trial.history.put, SCENARIO_CLIENT_ID, balancer, "balancer"),
         )
 
         page = Client(WEB_PORT, release.tls, CALL_SECONDS_MAX, balancer.host).call_once("GET", "/")
@@ -100,7 +102,7 @@ def _check_balancers_and_web_apps(trial: Trial, release: Release) -> None:
 
 
 def _restore_backup(trial: Trial, release: Release) -> None:
-    namespace, saved = trial.namespace, trial.history
+    namespace, original_history = trial.namespace, trial.history
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
     namespace.kubectl("wait", "job/backup", "--for=condition=Complete", "--timeout=200s")
     # The CronJob may have saved an earlier backup. The names sort by time.
@@ -115,7 +117,7 @@ def _restore_backup(trial: Trial, release: Release) -> None:
     trial.begin_history("restored/")
     trial.install(restored)
 
-    read_old_keys = partial(restored.service_client().call, "kv/range", saved.all_keys)
-    found = restored.wait_for("the old keys are read", read_old_keys)
-    saved.require_writes(restored.name, found)
+    read_old_keys = partial(restored.service_client().call, "kv/range", original_history.all_keys)
+    restored_keys = restored.wait_for("the old keys are read", read_old_keys)
+    original_history.require_writes(restored.name, restored_keys)
     trial.stop_load_and_check_data(restored)

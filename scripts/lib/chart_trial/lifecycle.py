@@ -6,7 +6,7 @@ A `Trial` is one run of a scenario, with clients that write throughout it.
 from launcher import binaries
 from launcher.processes import Failure, output_of
 
-from .images import export_earlier_release
+from .images import CURRENT_TAG, EARLIER_TAG, export_earlier_release
 from .release import Release, extra_env_vars
 from .trial import Trial
 
@@ -16,43 +16,44 @@ def upgrade(trial: Trial) -> None:
     # Tells the checks of the clients' history that some responses come from an older release.
     trial.has_older_release = True
     release = trial.new_release()
-    # The image `earlier` has the latest release, and `today` is built from this tree.
-    release.values["image"]["tag"] = "earlier"
+    release.values["image"]["tag"] = EARLIER_TAG
     current_chart = release.chart
     release.chart = export_earlier_release(trial.namespace.folder)
     members = trial.install(release).wait_for_members()
     version = output_of([binaries.quorate(), "--version"])
-    if version in _versions(trial, release):
+    if version in _pod_versions(trial, release):
         raise Failure(f"the earlier image already has {version}")
 
     with trial.step("upgrading"):
-        old = release.uids()
+        old_uids = release.pod_uids()
         release.chart = current_chart
-        release.values["image"]["tag"] = "today"
+        release.values["image"]["tag"] = CURRENT_TAG
         release.apply()
-        release.wait_until_ready(old_uids=old)
+        release.wait_until_ready(old_uids=old_uids)
 
-    if (versions := _versions(trial, release)) != {version}:
+    if (versions := _pod_versions(trial, release)) != {version}:
         raise Failure(f"the pods run {versions}, and not {version}")
-    _require_members(release, members)
+    _require_same_members(release, members)
     trial.stop_load_and_check_data(release)
 
 
 def scale(trial: Trial) -> None:
     """from three nodes to five, back to three, and to five with the old volumes"""
-    # The default would make the run wait for 10 minutes.
+    # By default, a member whose pod is gone would be removed only after 10 minutes.
     release = trial.install(trial.new_release(extra_env_vars(QUORATE_REAP_AFTER="45s")))
-    first = release.uids()
+    original_uids = release.pod_uids()
 
-    for size, returning in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
-        # A member that was removed while it was down exits when it learns that, and joins anew at
-        # its next start.
-        trial.expected_restarts += [f"quorate of {pod}, after exit code 1" for pod in returning]
+    for size, returning_pods in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
+        # A member that was removed while it was down exits when it learns that, and joins as a new
+        # member at its next start.
+        trial.expected_restarts += [
+            f"quorate of {pod}, after exit code 1" for pod in returning_pods
+        ]
         with trial.step(f"scaling to {size}"):
             release.apply({"replicaCount": size})
             release.wait_until_ready()
             release.wait_for_members()
-        if not first <= release.uids():
+        if not original_uids.issubset(release.pod_uids()):
             raise Failure("scaling has restarted one of the first three pods")
 
     trial.stop_load_and_check_data(release)
@@ -62,11 +63,11 @@ def lost_volume(trial: Trial) -> None:
     """the first pod loses its volume, and then the second"""
     release = trial.install(trial.new_release())
     for pod in release.pod_names[:2]:
-        before = release.wait_for_members()
+        ids_before = release.wait_for_members()
         with trial.step(f"deleting {pod} and its claim"):
             trial.namespace.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
             release.wait_until_ready()
-            if release.wait_for_members()[pod] == before[pod]:
+            if release.wait_for_members()[pod] == ids_before[pod]:
                 raise Failure(
                     f"{pod} is the same member, although it has lost its log and its vote"
                 )
@@ -78,21 +79,21 @@ def all_pods(trial: Trial) -> None:
     release = trial.install(trial.new_release())
     members = release.wait_for_members()
 
-    for what, flags in {
+    for description, flags in {
         "deleting all pods": [],
         "deleting all pods by force": ["--force", "--grace-period=0"],
     }.items():
-        with trial.step(what):
-            old = release.uids()
+        with trial.step(description):
+            old_uids = release.pod_uids()
             trial.namespace.kubectl("delete", "pods", "--all", "--wait=false", *flags)
-            release.wait_until_ready(old_uids=old)
-        _require_members(release, members)
+            release.wait_until_ready(old_uids=old_uids)
+        _require_same_members(release, members)
 
     with trial.step("scaling to 0, and back"):
         for size in [0, 3]:
             release.apply({"replicaCount": size})
             release.wait_until_ready()
-    _require_members(release, members)
+    _require_same_members(release, members)
     trial.stop_load_and_check_data(release)
 
 
@@ -109,16 +110,16 @@ def no_volumes(trial: Trial) -> None:
 
 def run_rolling_update(trial: Trial, release: Release) -> None:
     with trial.step("a rolling update"):
-        old = release.uids()
+        old_uids = release.pod_uids()
         release.apply({"podAnnotations": {"restarted": "true"}})
-        release.wait_until_ready(old_uids=old)
+        release.wait_until_ready(old_uids=old_uids)
 
 
-def _versions(trial: Trial, release: Release) -> set[str]:
-    return {trial.namespace.execute(pod, "quorate", "--version") for pod in release.pod_names}
+def _pod_versions(trial: Trial, release: Release) -> set[str]:
+    return {trial.namespace.exec_in_pod(pod, "quorate", "--version") for pod in release.pod_names}
 
 
-def _require_members(release: Release, expected: dict[str, str]) -> None:
+def _require_same_members(release: Release, expected: dict[str, str]) -> None:
     if (members := release.wait_for_members()) != expected:
         raise Failure(
             f"pods that have kept their volumes are other members now: {members}, "

@@ -1,5 +1,5 @@
-"""Clients that write and read all the time, and one without a password, which must never get an
-answer.
+"""Clients that write and read continuously, and one without a password, whose reads must never
+succeed.
 """
 
 from collections.abc import Callable
@@ -10,25 +10,27 @@ from launcher.history import History
 from launcher.load import Workers
 from launcher.processes import Failure
 
-from .gateway import Gateway
+from .gateway import GatewayClient
 
 # There are several, so that writes continue while one writer hangs in a call to a deleted pod.
-WRITERS = 3
+WRITER_COUNT = 3
 PERIOD_SECONDS = 0.4
+# The client ID under which the history records the requests of the scenario and its checks.
+SCENARIO_CLIENT_ID = 0
 
 
 class Load(Workers):
     def __init__(self, history: History) -> None:
         super().__init__()
         self._history = history
-        # The IDs under which the history records the clients' requests. 0 is for the checks.
-        self._clients = count(1)
+        # The IDs under which the history records the clients' requests.
+        self._client_ids = count(SCENARIO_CLIENT_ID + 1)
 
-    def add_writers(self, connect: Callable[[], Gateway]) -> None:
-        for _ in range(WRITERS):
-            self._add_writer(next(self._clients), connect())
+    def add_writers(self, new_gateway_client: Callable[[], GatewayClient]) -> None:
+        for _ in range(WRITER_COUNT):
+            self._add_writer(next(self._client_ids), new_gateway_client())
 
-    def add_anonymous_reader(self, gateway: Gateway) -> None:
+    def add_anonymous_reader(self, gateway: GatewayClient) -> None:
         def read() -> None:
             request = {"key": to_base64(self._history.prefix), "serializable": True}
             if gateway.call("kv/range", request).is_ok:
@@ -36,11 +38,11 @@ class Load(Workers):
 
         self.repeat(PERIOD_SECONDS, read)
 
-    def _add_writer(self, client: int, gateway: Gateway) -> None:
-        numbers = count()
+    def _add_writer(self, client_id: int, gateway: GatewayClient) -> None:
+        key_numbers = count()
 
         def write_and_read() -> None:
-            self._history.put(client, gateway, f"{client}-{next(numbers)}")
-            self._history.read_last(client, gateway)
+            self._history.put(client_id, gateway, f"{client_id}-{next(key_numbers)}")
+            self._history.read_last(client_id, gateway)
 
         self.repeat(PERIOD_SECONDS, write_and_read)

@@ -1,5 +1,5 @@
-"""The network of the pods, in the namespace of this process: addresses, kube-proxy for services,
-and CoreDNS.
+"""The network of the pods, in the network namespace of this process: addresses, kube-proxy for
+services, and CoreDNS.
 """
 
 import json
@@ -12,9 +12,9 @@ from pathlib import Path
 from kube import programs
 from launcher.processes import Failure, Processes, output_of
 
-# Like most clusters, it keeps answers for 30 s, including that a name does not exist. No name
-# exists outside the cluster.
-COREDNS = """cluster.local {{
+# As in most clusters, CoreDNS caches answers for 30 s, including negative ones. Names outside the
+# cluster do not resolve.
+COREFILE_TEMPLATE = """cluster.local {{
     bind {address}
     errors
     kubernetes cluster.local {{
@@ -39,9 +39,8 @@ class AddressFamily:
     version: int
     # The address of the machine, which is the only Kubernetes node.
     host_address: str
-    # The address ranges of pods and services.
-    pods: str
-    services: str
+    pod_cidr: str
+    service_cidr: str
     default_route: str
 
 
@@ -55,10 +54,10 @@ class Network:
         self._processes = processes
 
     def create(self) -> None:
-        """Creates an interface that has the machine's address, and is connected to nothing.
+        """Creates the interface `outer`, which has the machine's address and leads nowhere.
 
-        Services need a route to it: without one, a call would fail before kube-proxy's rules
-        redirect it.
+        The addresses of services are routed to it. Without a route, a connection to a service would
+        fail before kube-proxy's rules redirect it.
         """
         # Without duplicate address detection, IPv6 addresses can be used at once.
         Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
@@ -68,14 +67,15 @@ class Network:
             "link set nowhere up",
             "link set outer up",
             f"address add {self.family.host_address} dev outer",
-            f"route add {self.family.services} dev outer",
+            f"route add {self.family.service_cidr} dev outer",
         ]:
             output_of(["ip", f"-{self.family.version}", *command.split()])
 
     def start_proxy_and_dns(self, kubeconfig: Path, machine_name: str) -> None:
         """Starts kube-proxy and CoreDNS, and makes CoreDNS the resolver of this namespace."""
         folder, address = self._processes.folder, self.family.host_address
-        # Some kernels lack what the newer iptables needs for kube-proxy's rules.
+        # kube-proxy gets a PATH on which all iptables commands are the legacy ones, because some
+        # kernels lack what the newer iptables needs for its rules.
         (folder / "bin").mkdir()
         for name in [
             f"{program}{suffix}"
@@ -94,25 +94,27 @@ class Network:
         flags += [
             "--conntrack-max-per-core=0",
             "--oom-score-adj=0",
-            f"--cluster-cidr={self.family.pods}",
+            f"--cluster-cidr={self.family.pod_cidr}",
         ]
         self._processes.start(
             "kube-proxy", programs.kubernetes() / "kube-proxy", *flags, PATH=str(folder / "bin")
         )
 
-        (folder / "Corefile").write_text(COREDNS.format(address=address, kubeconfig=kubeconfig))
+        (folder / "Corefile").write_text(
+            COREFILE_TEMPLATE.format(address=address, kubeconfig=kubeconfig)
+        )
         self._processes.start("coredns", programs.coredns(), f"-conf={folder / 'Corefile'}")
         (folder / "resolv.conf").write_text(f"nameserver {address}\n")
         output_of(["mount", "--bind", folder / "resolv.conf", "/etc/resolv.conf"])
 
-    def connect(self, container: str, pid: int) -> str:
-        """Gives the namespace of a process a new address, and returns that.
+    def attach_container(self, container_id: str, pid: int) -> str:
+        """Adds an interface to the network namespace of a process, and returns its new address.
 
-        The interface ends with the namespace.
+        This calls the CNI plugin `ptp`. The interface disappears together with the namespace.
         """
         addresses = {"type": "host-local", "dataDir": str(self._processes.folder / "addresses")}
         routes = {
-            "ranges": [[{"subnet": self.family.pods}]],
+            "ranges": [[{"subnet": self.family.pod_cidr}]],
             "routes": [{"dst": self.family.default_route}],
         }
         request = json.dumps(
@@ -122,15 +124,15 @@ class Network:
         plugins = programs.network_plugins()
         env = {
             "CNI_COMMAND": "ADD",
-            "CNI_CONTAINERID": container,
+            "CNI_CONTAINERID": container_id,
             "CNI_NETNS": f"/proc/{pid}/ns/net",
             "CNI_IFNAME": "eth0",
         }
         env |= {"CNI_PATH": str(plugins), "PATH": os.environ["PATH"]}
 
-        done = subprocess.run(
+        completed = subprocess.run(
             [plugins / "ptp"], input=request, env=env, text=True, capture_output=True, check=False
         )
-        if done.returncode != 0:
-            raise Failure(f"cannot connect a pod: {done.stdout}{done.stderr}")
-        return str(json.loads(done.stdout)["ips"][0]["address"]).partition("/")[0]
+        if completed.returncode != 0:
+            raise Failure(f"cannot connect a pod: {completed.stdout}{completed.stderr}")
+        return str(json.loads(completed.stdout)["ips"][0]["address"]).partition("/")[0]

@@ -11,11 +11,13 @@ from kube.manifests import CHART
 from launcher.client import Response
 from launcher.processes import log_progress
 
-from .gateway import PORT, Gateway
-from .images import REPOSITORY
+from .gateway import PORT, GatewayClient
+from .images import CURRENT_TAG, REPOSITORY
 from .namespace import POLL_SECONDS, Namespace
 
+# Helm values.
 Values = dict[str, Any]
+READY_SECONDS_PER_POD = 120
 
 
 def extra_env_vars(**values: str) -> Values:
@@ -26,10 +28,9 @@ class Release:
     def __init__(self, namespace: Namespace, name: str, values: Values) -> None:
         """The name must contain `quorate`, so that the chart uses it unchanged for its objects."""
         self.name = name
-        # The image with the tag `today` is built from this source tree.
-        self.values: Values = {"image": {"repository": REPOSITORY, "tag": "today"}} | values
+        self.values: Values = {"image": {"repository": REPOSITORY, "tag": CURRENT_TAG}} | values
         self.chart = CHART
-        self.files: list[Path] = []
+        self.values_files: list[Path] = []
         self.tls: ssl.SSLContext | None = None
         self._namespace = namespace
         self._labels = f"app.kubernetes.io/instance={name},app.kubernetes.io/component=kv-node"
@@ -55,7 +56,7 @@ class Release:
         return f"http{'s' if self.tls else ''}://{self.name}.{self._domain}:{PORT}"
 
     def apply(self, changes: Values | None = None) -> None:
-        """Installs or upgrades it, and does not wait."""
+        """Installs or upgrades the release, and does not wait for its pods."""
         self.values |= changes or {}
         file = self._namespace.folder / f"{self.name}.json"
         file.write_text(json.dumps(self.values))
@@ -64,41 +65,42 @@ class Release:
             "--install",
             self.name,
             self.chart,
-            *(f"--values={values}" for values in [*self.files, file]),
+            *(f"--values={values}" for values in [*self.values_files, file]),
         )
 
-    def service_client(self, suffix: str = "", *, is_anonymous: bool = False) -> Gateway:
-        return Gateway(
+    def service_client(self, suffix: str = "", *, is_anonymous: bool = False) -> GatewayClient:
+        """A client of the release's service, whose name may have a suffix such as "-balancer"."""
+        return GatewayClient(
             f"{self.name}{suffix}.{self._domain}", self.tls, None if is_anonymous else self.password
         )
 
-    def pod_client(self, pod: str) -> Gateway:
-        return Gateway(f"{pod}.{self.name}-headless.{self._domain}", self.tls, self.password)
+    def pod_client(self, pod: str) -> GatewayClient:
+        return GatewayClient(f"{pod}.{self.name}-headless.{self._domain}", self.tls, self.password)
 
     def pods(self) -> list[Any]:
         return self._namespace.pods(self._labels)
 
-    def uids(self) -> set[str]:
+    def pod_uids(self) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self.pods()}
 
-    def quorate(self, *arguments: str) -> str:
+    def run_quorate(self, *arguments: str) -> str:
         """Runs the command line in the first pod, as the chart's notes advise."""
-        return self._namespace.execute(
+        return self._namespace.exec_in_pod(
             f"{self.name}-0", "quorate", *arguments, f"--user=root:{self.password}"
         )
 
     def wait_until_ready(self, old_uids: set[str] | None = None) -> None:
-        """Waits for exactly its pods, of which none may have a UID in `old_uids`."""
-        shown = ""
+        """Waits until exactly the expected pods exist and are ready, with no UID in `old_uids`."""
+        last_logged = ""
 
-        def is_ready() -> bool:
-            nonlocal shown
+        def are_all_ready() -> bool:
+            nonlocal last_logged
             states = {
-                pod["metadata"]["name"]: _state(pod, old_uids or set()) for pod in self.pods()
+                pod["metadata"]["name"]: _pod_state(pod, old_uids or set()) for pod in self.pods()
             }
             line = ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
-            if line != shown:
-                shown = line
+            if line != last_logged:
+                last_logged = line
                 log_progress(f"    {line}")
             return states == dict.fromkeys(self.pod_names, "ready")
 
@@ -106,51 +108,55 @@ class Release:
         # answers expire.
         self._namespace.processes.wait_until(
             f"{self.name} has {self.size} ready pods",
-            is_ready,
+            are_all_ready,
             POLL_SECONDS,
-            120 * max(self.size, 2),
+            READY_SECONDS_PER_POD * max(self.size, 2),
         )
 
     def wait_for(
-        self, what: str, ask: Callable[[], Response], is_true: Callable[[Any], object] = bool
+        self,
+        description: str,
+        send_request: Callable[[], Response],
+        condition: Callable[[Any], object] = bool,
     ) -> Any:
-        """Asks until the answer meets a condition, and returns it."""
+        """Repeats a request until its JSON response meets a condition, and returns that JSON."""
         return self._namespace.processes.poll(
-            what,
-            ask,
-            lambda response: response.is_ok and is_true(response.json()),
+            description,
+            send_request,
+            lambda response: response.is_ok and condition(response.json()),
             POLL_SECONDS,
             explain=lambda response: (
                 f"; the last response was {response.status} {response.text[:3000]}"
             ),
         ).json()
 
-    def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
+    def wait_for_status(
+        self, field: str, description: str, condition: Callable[[Any], object]
+    ) -> Any:
         """Waits until a field of the cluster status meets a condition, and returns the field."""
         service = self.service_client()
         status = self.wait_for(
-            f"{self.name} {what}",
+            f"{self.name} {description}",
             lambda: service.get("/v1/cluster"),
-            lambda report: report.get(field) and is_true(report[field]),
+            lambda report: report.get(field) and condition(report[field]),
         )
         return status[field]
 
     def wait_for_members(self) -> dict[str, str]:
         """Waits until the members are exactly the pods, and all vote. Returns their IDs."""
 
-        def are_the_pods(answer: Any) -> bool:
-            members = [
-                (member.get("name", ""), "isLearner" in member) for member in answer["members"]
-            ]
-            return sorted(members) == voters
+        def has_expected_members(answer: Any) -> bool:
+            names = sorted(member.get("name", "") for member in answer["members"])
+            has_learner = any("isLearner" in member for member in answer["members"])
+            return names == expected_names and not has_learner
 
-        voters, service = [(name, False) for name in self.pod_names], self.service_client()
-        listed = self.wait_for(
+        expected_names, service = self.pod_names, self.service_client()
+        member_list = self.wait_for(
             f"the members are {self.pod_names}, and vote",
             lambda: service.call("cluster/member/list", {}),
-            are_the_pods,
+            has_expected_members,
         )
-        return {member["name"]: member["ID"] for member in listed["members"]}
+        return {member["name"]: member["ID"] for member in member_list["members"]}
 
 
 def is_ready(pod: Any) -> bool:
@@ -160,7 +166,7 @@ def is_ready(pod: Any) -> bool:
     )
 
 
-def _state(pod: Any, old_uids: set[str]) -> str:
+def _pod_state(pod: Any, old_uids: set[str]) -> str:
     if "deletionTimestamp" in pod["metadata"]:
         return "ending"
     if pod["metadata"]["uid"] in old_uids:

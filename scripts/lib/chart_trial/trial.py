@@ -14,12 +14,13 @@ from launcher import binaries
 from launcher.history import History
 from launcher.processes import Failure, log_progress
 
-from .load import Load
+from .load import SCENARIO_CLIENT_ID, Load
 from .namespace import Namespace
 from .network import AddressFamily
 from .release import Release, Values
 
-RESULTS = KEPT_LOGS / "chart-trial"
+RESULTS_FOLDER = KEPT_LOGS / "chart-trial"
+INITIAL_KEY_PREFIX = "first/"
 WRITES_PER_STEP_MIN = 30
 
 
@@ -28,41 +29,46 @@ class Trial:
         self.family = family
         self.processes = namespace.processes
         self.namespace = namespace
-        self.history = History("first/")
+        self.history = History(INITIAL_KEY_PREFIX)
         self.load = Load(self.history)
         # Tells the checkers that some nodes have run an older release.
         self.has_older_release = False
         # Descriptions of the container restarts that do not fail the scenario.
         self.expected_restarts: list[str] = []
-        self._results = RESULTS / namespace.name
-        self._steps: list[str] = []
-        self._writes = 0
+        self._results_folder = RESULTS_FOLDER / namespace.name
+        self._step_reports: list[str] = []
+        self._acknowledged_writes = 0
 
     def run(self, scenario: Callable[["Trial"], None]) -> None:
-        """Writes the verdict to a file. Raises only what also prevents later scenarios."""
-        self._results.mkdir(parents=True)
+        """Runs a scenario, and writes its verdict to a file.
+
+        A `Failure` in the scenario only becomes its verdict, so that later scenarios still run.
+        """
+        self._results_folder.mkdir(parents=True)
         self.namespace.create()
-        self.processes.checks.append(self._check)
+        self.processes.checks.append(self._check_load_and_restarts)
 
         try:
             scenario(self)
-            self._check()
-            verdict = f"PASSED: {self._writes} acknowledged writes"
+            self._check_load_and_restarts()
+            verdict = f"PASSED: {self._acknowledged_writes} acknowledged writes"
         except Failure as failure:
             verdict = f"FAILED: {failure}"
 
-        self.processes.checks.remove(self._check)
+        self.processes.checks.remove(self._check_load_and_restarts)
         self.load.stop()
         log_progress(verdict)
-        (self._results / "verdict.txt").write_text("\n".join([verdict, *self._steps, ""]))
-        (self._results / "events.txt").write_text(self.namespace.kubectl("get", "events"))
+        (self._results_folder / "verdict.txt").write_text(
+            "\n".join([verdict, *self._step_reports, ""])
+        )
+        (self._results_folder / "events.txt").write_text(self.namespace.kubectl("get", "events"))
         self.namespace.delete()
 
     def new_release(self, values: Values | None = None, name: str = "quorate") -> Release:
         return Release(self.namespace, name, values or {})
 
     def install(self, release: Release) -> Release:
-        """The clients begin before the pods are ready."""
+        """Installs a release and waits for it. The clients start before the pods are ready."""
         with self.step(f"installing {release.name}"):
             release.apply()
             self.load.add_writers(release.service_client)
@@ -73,25 +79,27 @@ class Trial:
 
     @contextmanager
     def step(self, what: str) -> Iterator[None]:
-        """Ends once writes succeed again, and prints what the clients have noticed."""
+        """Wraps a step of a scenario. Afterwards, waits for more writes and reports its impact."""
         log_progress(f"  {what}")
         began = self.history.now()
         yield
 
-        goal = len(self.history.acknowledged) + WRITES_PER_STEP_MIN
-        self.processes.wait_until("writes succeed", lambda: len(self.history.acknowledged) >= goal)
+        target_count = len(self.history.acknowledged) + WRITES_PER_STEP_MIN
+        self.processes.wait_until(
+            "writes succeed", lambda: len(self.history.acknowledged) >= target_count
+        )
 
         # The history calls any period of disruption a fault.
         fault = {"what": what, "start_ns": began, "end_ns": self.history.now()}
         self.history.faults.append(fault)
         errors = self.history.errors(fault)
-        noticed = (
+        impact = (
             f"longest pause of writes {self.history.longest_pause(fault):.1f} s, "
             f"{errors.total()} calls failed"
         )
-        log_progress(f"    {noticed}")
-        self._steps += [
-            f"{what}: {noticed}",
+        log_progress(f"    {impact}")
+        self._step_reports += [
+            f"{what}: {impact}",
             *(f"  {number} times {error}" for error, number in errors.most_common()),
         ]
 
@@ -105,36 +113,36 @@ class Trial:
         self.load.check()
 
         primary, history = releases[0], self.history
-        # The history records the requests of these checks under the client ID 0.
         for pod in primary.pod_names:
-            found = primary.wait_for(
-                f"{pod} returns all keys", partial(history.read_all, 0, primary.pod_client(pod))
+            all_keys = primary.wait_for(
+                f"{pod} returns all keys",
+                partial(history.read_all, SCENARIO_CLIENT_ID, primary.pod_client(pod)),
             )
-            history.require_writes(pod, found)
+            history.require_writes(pod, all_keys)
 
-        revision = int(found["header"]["revision"])
+        revision = int(all_keys["header"]["revision"])
         hashes = {}
         for release in releases:
             release.wait_for_members()
             for pod in release.pod_names:
                 hashes[pod] = release.wait_for(
                     f"{pod} has revision {revision}",
-                    partial(history.hash, 0, release.pod_client(pod), revision),
+                    partial(history.hash, SCENARIO_CLIENT_ID, release.pod_client(pod), revision),
                 )["hash"]
         if len(set(hashes.values())) != 1:
             raise Failure(f"the hashes of revision {revision} differ: {hashes}")
 
         self.check_history(len(releases))
 
-    def check_history(self, clusters: int = 1) -> None:
-        """Checks that exactly `clusters` clusters have answered, and runs the history checkers."""
-        if len(self.history.cluster_ids) != clusters:
+    def check_history(self, cluster_count: int = 1) -> None:
+        """Checks that exactly `cluster_count` clusters have answered, and runs the checkers."""
+        if len(self.history.cluster_ids) != cluster_count:
             raise Failure(
-                f"expected {clusters} cluster ID(s), "
+                f"expected {cluster_count} cluster ID(s), "
                 f"but the responses had {sorted(self.history.cluster_ids)}"
             )
 
-        folder = self._results / f"history-{self.history.prefix}"
+        folder = self._results_folder / f"history-{self.history.prefix}"
         # Web apps write to the store too, and a restore skips revisions.
         exit_code = self.history.check(
             binaries.quorate(),
@@ -146,15 +154,15 @@ class Trial:
             raise Failure(
                 f"the checkers do not accept the history:\n{(folder / 'checks.txt').read_text()}"
             )
-        self._writes += len(self.history.acknowledged)
+        self._acknowledged_writes += len(self.history.acknowledged)
 
     def begin_history(self, prefix: str) -> None:
         """Replaces the history and the load, for a cluster that does not continue the old one."""
         self.history = History(prefix)
         self.load = Load(self.history)
 
-    def _check(self) -> None:
+    def _check_load_and_restarts(self) -> None:
         self.load.check()
         restarts = Counter(self.namespace.machine.container_restarts(self.namespace.name))
-        if restarted := restarts - Counter(self.expected_restarts):
-            raise Failure(f"containers were restarted: {'; '.join(restarted)}")
+        if unexpected_restarts := restarts - Counter(self.expected_restarts):
+            raise Failure(f"containers were restarted: {'; '.join(unexpected_restarts)}")

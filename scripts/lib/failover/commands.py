@@ -11,12 +11,13 @@ from launcher.processes import Process, Processes
 
 # Far above the 15 s after which a promotion gives up.
 COMMAND_SECONDS_MAX = 90
+POLL_SECONDS = 0.02
 
 
 @dataclass(frozen=True)
 class CommandResult:
     is_ok: bool
-    # Both streams.
+    # Standard output and standard error together.
     text: str
 
 
@@ -24,13 +25,14 @@ class Commands:
     def __init__(self, program: Path, processes: Processes, environment: dict[str, str]) -> None:
         self.program = program
         self.processes = processes
-        # Commands that are killed leave their temporary files behind.
+        # Killed commands leave temporary files behind, so these go to the folder of this run.
         self.environment = environment | {"TMPDIR": str(processes.folder)}
-        self._numbers = itertools.count(1)
+        self._command_numbers = itertools.count(1)
 
-    def begin(self, *words: str) -> Process:
-        """Each command has a log of its own, whose first line is the command."""
-        process = self.processes.add(f"command-{next(self._numbers):03}-{words[1]}")
+    def start(self, *words: str) -> Process:
+        """Starts a command without waiting. It gets its own log, which begins with the command."""
+        subcommand = words[1]
+        process = self.processes.add(f"command-{next(self._command_numbers):03}-{subcommand}")
         process.log.write_text(f"$ quorate {' '.join(words)}\n")
         process.command = [str(self.program), *words]
         process.env = self.environment
@@ -39,15 +41,18 @@ class Commands:
         process.may_exit = True
         return process
 
-    def finish(self, process: Process) -> CommandResult:
+    def wait_for_result(self, process: Process) -> CommandResult:
         self.processes.wait_until(
-            f"`{' '.join(process.command[1:])}` ends", process.has_exited, 0.02, COMMAND_SECONDS_MAX
+            f"`{' '.join(process.command[1:])}` ends",
+            process.has_exited,
+            POLL_SECONDS,
+            COMMAND_SECONDS_MAX,
         )
         _command, _, output = process.log.read_text(errors="replace").partition("\n")
         return CommandResult(process.exit_code == 0, output.strip())
 
     def run(self, *words: str) -> CommandResult:
-        return self.finish(self.begin(*words))
+        return self.wait_for_result(self.start(*words))
 
     def status(self, client_flags: list[str]) -> dict[str, Any]:
         """The report of `quorate status`, or {} during an outage.
@@ -55,7 +60,7 @@ class Commands:
         Unlike other commands, it gets no log, because it is polled.
         """
         command = [str(self.program), "status", "-w", "json", *client_flags]
-        done = subprocess.run(
+        completed = subprocess.run(
             command,
             env=self.environment,
             capture_output=True,
@@ -65,4 +70,4 @@ class Commands:
         )
 
         # The exit code is ignored, because it is also nonzero if the report lists problems.
-        return dict(json.loads(done.stdout)) if done.stdout.strip() else {}
+        return dict(json.loads(completed.stdout)) if completed.stdout.strip() else {}

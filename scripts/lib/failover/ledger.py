@@ -1,4 +1,4 @@
-"""What the clusters have answered, and what a cluster must therefore contain. No I/O.
+"""What the clusters have answered, and what a cluster must therefore contain.
 
 The ledger records which writes were acknowledged or refused. A site is one of the clusters, and an
 item is a key, a lease or a role.
@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from threading import Lock
 
-# Items such as "key east/7" or "lease 7". A key has the revision of its write, and the others
-# have 0.
+# Maps the items in a cluster, such as "key east/7" or "lease 7", to their revisions. Leases and
+# roles have the revision 0.
 Contents = Mapping[str, int]
 
 
@@ -36,7 +36,7 @@ class Write:
 
 
 class Ledger:
-    """A request without a response is not noted, because it may or may not have taken effect."""
+    """A request without a response is not recorded, because it may or may not have taken effect."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -44,25 +44,26 @@ class Ledger:
         # The items that must never appear, each with the reason.
         self._forbidden: dict[str, str] = {}
         # By site, the time at which its latest refused request began.
-        self._refusals: dict[str, float] = {}
-        self.acknowledged = 0
+        self._last_refusal_began: dict[str, float] = {}
+        self.acknowledged_count = 0
 
-    def acknowledge(self, write: Write) -> None:
+    def record_acknowledged(self, write: Write) -> None:
         with self._lock:
             self._writes.append(write)
-            self.acknowledged += 1
+            self.acknowledged_count += 1
 
-    def refuse(self, item: str, site: str, began: float) -> None:
+    def record_refused(self, item: str, site: str, began: float) -> None:
         with self._lock:
             self._forbidden[item] = f"{site} refused it"
-            self._refusals[site] = began
+            self._last_refusal_began[site] = began
 
     def has_refused(self, site: str, since: float) -> bool:
         """Whether the site has refused a request that began after `since`."""
-        return self._refusals.get(site, since) > since
+        began = self._last_refusal_began.get(site)
+        return began is not None and began > since
 
     def writes(self, site: str | None = None, since: float = 0) -> list[Write]:
-        """Returns the writes that are still expected.
+        """Returns the writes that are still expected, optionally of one site or since some time.
 
         Call this before reading the contents to compare them with.
         """
@@ -73,16 +74,16 @@ class Ledger:
                 if site in (None, write.site) and write.began >= since
             ]
 
-    def discard(self, writes: Iterable[Write], why: str | None) -> None:
+    def discard(self, writes: Iterable[Write], reason: str | None) -> None:
         """Stops expecting these writes.
 
-        With a reason in `why`, they must not appear either. With None, they may or may not exist.
+        With a `reason`, they must not appear either. With None, they may or may not exist.
         """
         items = {write.item for write in writes}
         with self._lock:
             self._writes = [write for write in self._writes if write.item not in items]
-            if why:
-                self._forbidden |= dict.fromkeys(items, why)
+            if reason:
+                self._forbidden |= dict.fromkeys(items, reason)
 
     def clear(self) -> None:
         with self._lock:
@@ -90,6 +91,7 @@ class Ledger:
             self._forbidden.clear()
 
     def differences(self, expected: Iterable[Write], found: Contents) -> list[str]:
+        """Describes the expected writes that `found` lacks, and the forbidden items that it has."""
         with self._lock:
             unexpected = [
                 f"{item} is there, although {self._forbidden[item]}"
@@ -108,13 +110,13 @@ def last_revision(writes: Iterable[Write]) -> int:
 
 
 def find_missing(expected: Iterable[Write], found: Contents) -> list[str]:
-    wrong = []
+    differences = []
     for write in expected:
         if write.item not in found:
-            wrong.append(f"{write} is missing")
+            differences.append(f"{write} is missing")
         elif write.is_key and found[write.item] != write.revision:
-            wrong.append(f"{write} has revision {found[write.item]}")
-    return wrong
+            differences.append(f"{write} has revision {found[write.item]}")
+    return differences
 
 
 def find_holes(writes: Iterable[Write], found: Contents) -> list[str]:
@@ -123,11 +125,11 @@ def find_holes(writes: Iterable[Write], found: Contents) -> list[str]:
     Leases and roles have no revisions, and so no order.
     """
     keys = key_writes(writes)
-    end = last_revision(write for write in keys if write.item in found)
+    last_found = last_revision(write for write in keys if write.item in found)
     return [
-        f"{write} is missing, although revision {end} is there"
+        f"{write} is missing, although revision {last_found} is there"
         for write in keys
-        if write.revision < end and write.item not in found
+        if write.revision < last_found and write.item not in found
     ]
 
 
@@ -139,9 +141,9 @@ def find_late_writes(
     The promotion is over at `promoted_at`, when its command returned, or as soon as the new
     primary has acknowledged a write, whichever is earlier.
     """
-    end = min([promoted_at, *(write.ended for write in new_primary_writes)])
+    promotion_end = min([promoted_at, *(write.ended for write in new_primary_writes)])
     return [
-        f"{write} began {write.began - end:.3f} s after the promotion"
+        f"{write} began {write.began - promotion_end:.3f} s after the promotion"
         for write in old_primary_writes
-        if write.began > end
+        if write.began > promotion_end
     ]

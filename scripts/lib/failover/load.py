@@ -26,35 +26,35 @@ class Load(Workers):
         super().__init__()
         self._ledger = ledger
         self._random = random
-        # Each is held during a request.
-        self._locks = {site: Lock() for site in sites}
+        # A site's lock is held during each request to it.
+        self._request_locks = {site: Lock() for site in sites}
 
     def start(self) -> None:
-        for number, site in enumerate(self._locks, start=1):
+        for number, site in enumerate(self._request_locks, start=1):
             # Each site has its own range, because the numbers are also the IDs of leases.
             numbers = itertools.count(number * 10**9)
             random = Random(self._random.random())
-            self.repeat(PAUSE_SECONDS, partial(self._step, site, numbers, random))
+            self.repeat(PAUSE_SECONDS, partial(self._write_next_item, site, numbers, random))
 
     @contextmanager
     def paused(self, site: Site) -> Iterator[None]:
-        """Sends nothing to a cluster meanwhile, and has all its responses in the ledger."""
-        with self._locks[site]:
+        """Waits until the pending request to a site is recorded, and sends no more until exit."""
+        with self._request_locks[site]:
             yield
 
-    def wait_for_responses(self, site: Site) -> float:
+    def wait_for_pending_response(self, site: Site) -> float:
         """Waits until the ledger has all responses of a cluster that has stopped.
 
-        Later writes begin after the time that it returns.
+        Returns the current time. All later writes to that cluster begin after it.
         """
         with self.paused(site):
             return time.monotonic()
 
-    def _step(self, site: Site, numbers: Iterator[int], random: Random) -> None:
-        with self._locks[site]:
-            self._write(site, next(numbers), random)
+    def _write_next_item(self, site: Site, numbers: Iterator[int], random: Random) -> None:
+        with self._request_locks[site]:
+            self._write_random_item(site, next(numbers), random)
 
-    def _write(self, site: Site, number: int, random: Random) -> None:
+    def _write_random_item(self, site: Site, number: int, random: Random) -> None:
         name = f"{site.name}/{number}"
         requests: list[tuple[str, str, object]] = [
             (f"key {name}", "kv/put", put_request(name)),
@@ -67,9 +67,11 @@ class Load(Workers):
         response = random.choice(site.nodes).call(method, request)
         if response.is_ok:
             revision = int(response.json().get("header", {}).get("revision", 0))
-            self._ledger.acknowledge(Write(item, site.name, revision, began, time.monotonic()))
+            self._ledger.record_acknowledged(
+                Write(item, site.name, revision, began, time.monotonic())
+            )
         # A refusal, as by a standby, means that the request was certainly not executed.
         elif response.is_refusal:
-            self._ledger.refuse(item, site.name, began)
+            self._ledger.record_refused(item, site.name, began)
         elif not response.is_outage:
             raise Failure(f"{site.name} answers {method} of {item} with {response}")

@@ -1,7 +1,7 @@
 """The command line and the rounds.
 
-Each round runs one drill: a test scenario, such as a promotion or a restore, on the `Pair` of a
-primary and its standby. The `Ledger` records which writes they have acknowledged.
+Each round runs one drill: a test scenario, such as a promotion or a restore, on a primary and its
+standby. The `Ledger` records which writes they have acknowledged.
 """
 
 import argparse
@@ -18,7 +18,7 @@ from launcher.verdict import Report, Violation, run_to_verdict
 from . import plan
 from .commands import Commands
 from .ledger import Ledger
-from .pair import DRILLS, Pair
+from .pair import DRILLS, ClusterPair
 
 SOURCES = ["cluster", "archive"]
 
@@ -28,10 +28,10 @@ def main(description: str) -> int:
     parser.add_argument(
         "--rounds", type=int, default=8, metavar="N", help="number of drills (default: 8)"
     )
-    drills = arguments.list_of(DRILLS, keeps_repeats=True)
+    drill_list = arguments.list_of(DRILLS, keeps_repeats=True)
     parser.add_argument(
         "--drills",
-        type=drills,
+        type=drill_list,
         default=list(DRILLS),
         metavar="A,B",
         help=f"some of {', '.join(DRILLS)}",
@@ -51,25 +51,25 @@ def main(description: str) -> int:
 def _run(args: argparse.Namespace, report: Report) -> None:
     program = binaries.quorate_for_chaos()
     minio_program = binaries.minio()
-    out = report.create_folder(args.out, "failover", args.seed)
+    out_folder = report.create_folder(args.out, "failover", args.seed)
     print(
         f"failover: {args.rounds} drills of {program}, "
         f"--nodes {args.nodes} --source {args.source} --seed {args.seed}",
         flush=True,
     )
 
-    begun: list[str] = []
+    started_drills: list[str] = []
     ledger = Ledger()
-    with temporary_processes("failover", logs=out) as processes:
+    with temporary_processes("failover", logs=out_folder) as processes:
         minio = Minio(minio_program, processes)
         commands = Commands(program, processes, minio.environment())
-        pair = Pair(
+        pair = ClusterPair(
             commands,
             minio,
-            args.nodes,
-            args.source == "archive",
-            ledger,
-            Random(f"{args.seed}/load"),
+            size=args.nodes,
+            standby_follows_archive=args.source == "archive",
+            ledger=ledger,
+            random=Random(f"{args.seed}/load"),
         )
 
         try:
@@ -77,45 +77,50 @@ def _run(args: argparse.Namespace, report: Report) -> None:
             with pair.load.running():
                 pair.load.start()
                 pair.create_clusters()
-                for name in plan.rounds(args.rounds, args.drills, Random(args.seed)):
-                    begun.append(name)
-                    _run_drill(pair, name, len(begun), args.seed)
+                for name in plan.choose_drills(args.rounds, args.drills, Random(args.seed)):
+                    started_drills.append(name)
+                    _run_drill(pair, name, len(started_drills), args.seed)
         except Failure as failure:
             # Files must not change while they are copied.
             processes.close()
             shutil.copytree(
                 processes.folder,
-                out / "evidence",
+                out_folder / "evidence",
                 # A reserve file only holds disk space, and the logs are copied separately.
                 ignore=shutil.ignore_patterns("*.reserve", "*.log"),
             )
 
-            if not begun:
+            if not started_drills:
                 raise Undecided(f"before the first drill, {failure}") from None
-            raise Violation(f"in drill {len(begun)} ({begun[-1]}), {failure}") from None
+            raise Violation(
+                f"in drill {len(started_drills)} ({started_drills[-1]}), {failure}"
+            ) from None
         finally:
             report.figures = {
                 "seed": args.seed,
                 "source": args.source,
-                "drills": begun,
-                "acknowledged": ledger.acknowledged,
+                "drills": started_drills,
+                "acknowledged": ledger.acknowledged_count,
             }
             report.summary = [
-                f"Drills: {len(begun)}. Acknowledged requests: {ledger.acknowledged}. Files: {out}"
+                (
+                    f"Drills: {len(started_drills)}. "
+                    f"Acknowledged requests: {ledger.acknowledged_count}. Files: {out_folder}"
+                )
             ]
 
 
-def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
+def _run_drill(pair: ClusterPair, name: str, number: int, seed: int) -> None:
     random = Random(f"{seed}/{number}")
     began = time.monotonic()
     if fault := plan.inject_random_fault(pair, random):
         log_progress(f"   {fault}")
 
     pair.wait_for_writes()
-    remark = DRILLS[name](pair, random)
+    drill_summary = DRILLS[name](pair, random)
     pair.check_replication()
 
     seconds = time.monotonic() - began
     log_progress(
-        f"{number}. {name} in {seconds:.0f} s: {remark}; {pair.primary.name} is the primary"
+        f"{number}. {name} in {seconds:.0f} s: {drill_summary}; {pair.primary.name} is the primary"
     )

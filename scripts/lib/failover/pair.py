@@ -22,65 +22,65 @@ DIFFERENCES_SHOWN = 5
 RETRY_SECONDS = 1
 
 
-def require_none(what: str, differences: list[str]) -> None:
+def require_no_differences(what: str, differences: list[str]) -> None:
     if differences:
         heading = f"{what} ({len(differences)} in all):"
         raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN]]))
 
 
-def require_ok(what: str, outcome: CommandResult) -> None:
-    if not outcome.is_ok:
-        raise Failure(f"{what} has failed: {outcome.text}")
+def require_ok(what: str, result: CommandResult) -> None:
+    if not result.is_ok:
+        raise Failure(f"{what} has failed: {result.text}")
 
 
-class Pair:
+class ClusterPair:
     def __init__(
         self,
         commands: Commands,
         minio: Minio,
         size: int,
-        follows_archive: bool,
+        standby_follows_archive: bool,
         ledger: Ledger,
         random: Random,
     ) -> None:
         self.commands = commands
         self.processes = commands.processes
         self.minio = minio
-        self.follows_archive = follows_archive
+        self.standby_follows_archive = standby_follows_archive
         self.ledger = ledger
 
         self.primary = Site("east", size, commands)
         self.standby = Site("west", size, commands)
         # A third cluster, on which an operator practices a restore while the others keep running.
-        self.practice = Site("practice", 1, commands)
+        self.practice_site = Site("practice", size=1, commands=commands)
         self.load = Load([self.primary, self.standby], ledger, random)
         # The node on which `check_restore` inspects the archive. It runs without --archive, so it
         # leaves the archive unchanged.
-        self._probe = Site("probe", 1, commands)
+        self._restore_target = Site("probe", size=1, commands=commands)
 
-        self._paths = (f"archive-{number}" for number in itertools.count(1))
-        self._path = ""
+        self._archive_paths = (f"archive-{number}" for number in itertools.count(1))
+        self._archive_path = ""
         # The writes that the standby and the archive both had at the last `check_replication`.
         self._replicated_writes: list[Write] = []
         self.processes.checks.append(self.load.check)
 
     @property
-    def url(self) -> str:
-        return self.minio.url(self._path)
+    def archive_url(self) -> str:
+        return self.minio.url(self._archive_path)
 
     def timeline_folder(self, timeline: int) -> Path:
         """The folder of a timeline: the part of the archive that one cluster has written."""
-        return self.minio.folder(f"{self._path}/{timeline:04}")
+        return self.minio.folder(f"{self._archive_path}/{timeline:04}")
 
     def create_clusters(self) -> None:
         """Sets up two new clusters, with a new archive."""
         for site in (self.primary, self.standby):
             site.wipe()
-            self.load.wait_for_responses(site)
+            self.load.wait_for_pending_response(site)
         self.ledger.clear()
 
-        self._path = next(self._paths)
-        self.primary.flags = {"archive": self.url}
+        self._archive_path = next(self._archive_paths)
+        self.primary.flags = {"archive": self.archive_url}
         self.primary.launch()
         self.wait_for_writes()
 
@@ -92,8 +92,10 @@ class Pair:
 
     def start_standby(self) -> None:
         self.standby.flags = {
-            "archive": self.url,
-            "standby-of": self.url if self.follows_archive else self.primary.endpoints,
+            "archive": self.archive_url,
+            "standby-of": self.archive_url
+            if self.standby_follows_archive
+            else self.primary.endpoints,
         }
         self.standby.launch()
 
@@ -102,7 +104,7 @@ class Pair:
         self.start_standby()
 
     def wait_for_writes(self, count: int = 10) -> None:
-        """Waits until the primary has acknowledged so many more keys."""
+        """Waits until the primary has acknowledged `count` more keys."""
         name, since = self.primary.name, time.monotonic()
         self.processes.wait_until(
             f"{name} accepts writes",
@@ -152,55 +154,57 @@ class Pair:
         )
 
     def standby_keys(self) -> Contents:
-        # The status is the leader's, and the other nodes may be behind it.
+        # `wait_for_standby` waits only for the leader, so the other nodes may still be behind.
         return self.standby.keys(self.standby.leader())
 
-    def require_contents(self, who: str, writes: list[Write], found: Contents) -> None:
-        require_none(f"{who} has wrong items", self.ledger.differences(writes, found))
+    def require_contents(self, description: str, writes: list[Write], found: Contents) -> None:
+        require_no_differences(
+            f"{description} has wrong items", self.ledger.differences(writes, found)
+        )
 
     def verify_archive(self) -> CommandResult:
         return self.commands.run(
-            "archive", "verify", self.url, "--against-cluster", *self.primary.client_flags()
+            "archive", "verify", self.archive_url, "--against-cluster", *self.primary.client_flags()
         )
 
     def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:
-        """Restores the newest point on a node of its own, which must then have these keys.
+        """Restores the archive's latest state on a separate node, which must then have these keys.
 
         With `may_ask_for_timeline`, the check also passes if the restore refuses to choose between
         two timelines.
         """
-        outcome = self._probe.restore(self.url)
-        if not outcome.is_ok and may_ask_for_timeline and "--timeline" in outcome.text:
+        result = self._restore_target.restore(self.archive_url)
+        if not result.is_ok and may_ask_for_timeline and "--timeline" in result.text:
             return
-        require_ok("`snapshot restore`", outcome)
+        require_ok("`snapshot restore`", result)
 
-        self._probe.launch()
-        found = self._probe.keys()
-        self._probe.wipe()
+        self._restore_target.launch()
+        found = self._restore_target.keys()
+        self._restore_target.wipe()
         self.require_contents("a restore from the archive", key_writes(writes), found)
 
     def retry_check(self, seconds: float, since: float, check: Callable[[], None]) -> None:
-        """Repeats a check until it passes.
+        """Repeats a check until it passes, or until `seconds` after the time `since`.
 
         The last attempt begins at the deadline, so a slow machine does not shorten the time.
         """
         while True:
-            left = since + seconds - time.monotonic()
+            seconds_left = since + seconds - time.monotonic()
             try:
                 return check()
             except Failure as failure:
-                if left <= 0:
+                if seconds_left <= 0:
                     raise Failure(f"after {seconds} s, {failure}") from None
             self.processes.sleep(RETRY_SECONDS)
 
     def force_promotion(self, site: Site) -> None:
-        outcome = self.commands.finish(site.begin_promotion("--force", "--yes"))
-        require_ok(f"`standby promote --force` on {site.name}", outcome)
+        result = self.commands.wait_for_result(site.start_promotion("--force", "--yes"))
+        require_ok(f"`standby promote --force` on {site.name}", result)
 
-    def take_over_by_force(self, archived: int) -> None:
-        """Promotes the standby of a primary that is down, and discards what that may lose.
+    def take_over_by_force(self, archived_revision: int) -> None:
+        """Promotes the standby of a primary that is down, and discards the writes that this loses.
 
-        `archived` is the last revision that the primary's status reported as archived.
+        `archived_revision` is the last revision that the primary's status reported as archived.
         """
         self.minio.wait_until_resumed()
         writes = self.ledger.writes()
@@ -208,18 +212,24 @@ class Pair:
         self.force_promotion(self.standby)
         self.swap_roles()
 
+        # The new primary must have its own earlier keys, the writes of earlier drills, and the
+        # archived keys if it followed the archive. It may lack only the most recent writes.
         found = self.primary.contents()
         name = self.primary.name
         lost_keys = [item for item, revision in keys_before.items() if found.get(item) != revision]
-        require_none(f"{name} has lost keys that it had", lost_keys)
-        require_none(
+        require_no_differences(f"{name} has lost keys that it had", lost_keys)
+        require_no_differences(
             f"{name} has lost writes of earlier drills",
             find_missing(self._replicated_writes, found),
         )
-        if self.follows_archive:
-            archived_writes = [write for write in key_writes(writes) if write.revision <= archived]
-            require_none(f"{name} lacks archived keys", find_missing(archived_writes, found))
-        require_none(
+        if self.standby_follows_archive:
+            archived_writes = [
+                write for write in key_writes(writes) if write.revision <= archived_revision
+            ]
+            require_no_differences(
+                f"{name} lacks archived keys", find_missing(archived_writes, found)
+            )
+        require_no_differences(
             f"the keys of {name} are no prefix of the old primary's", find_holes(writes, found)
         )
 
@@ -227,7 +237,8 @@ class Pair:
         self.ledger.discard(lost_writes, "a forced promotion had lost it")
 
 
-Drill = Callable[[Pair, Random], str]
+# A drill returns a summary of what it has done.
+Drill = Callable[[ClusterPair, Random], str]
 DRILLS: dict[str, Drill] = {}
 
 

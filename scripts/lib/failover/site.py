@@ -13,10 +13,10 @@ from launcher.processes import Failure, Process
 from .commands import CommandResult, Commands
 from .ledger import Contents
 
-# Ends a wait for something that takes seconds, also on a busy machine.
+# The timeout for steps that normally take seconds. It allows for a busy machine.
 TIMEOUT_SECONDS = 60
 STATUS_POLL_SECONDS = 0.3
-# As in the manual.
+# The flags of `snapshot restore` that the manual recommends, so that revisions never go backwards.
 BUMP_REVISION_FLAGS: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
 
 # The field `archive` or `standby` of the status.
@@ -24,7 +24,7 @@ StatusSection = dict[str, Any]
 
 
 def put_request(key: str) -> object:
-    """The value is the key, so that it can be checked without a record."""
+    """The value is the key, so that it can be verified without remembering what was written."""
     return dict.fromkeys(["key", "value"], to_base64(key))
 
 
@@ -42,8 +42,8 @@ class Site(site.Site):
         for node in self.nodes:
             node.process.env = commands.environment
 
-    def begin_promotion(self, *flags: str) -> Process:
-        return self._commands.begin("standby", "promote", *flags, *self.client_flags())
+    def start_promotion(self, *flags: str) -> Process:
+        return self._commands.start("standby", "promote", *flags, *self.client_flags())
 
     def restore(self, url: str, *flags: str) -> CommandResult:
         """Replaces the data of all nodes, and leaves them stopped."""
@@ -57,21 +57,21 @@ class Site(site.Site):
                 "initial-advertise-peer-urls": node.peer_url,
                 "initial-cluster": members,
             }
-            outcome = self._commands.run(
+            result = self._commands.run(
                 "snapshot", "restore", url, *flags, *flag_arguments(node_flags)
             )
-            if not outcome.is_ok:
+            if not result.is_ok:
                 break
-        return outcome
+        return result
 
     def wait_for_status(
-        self, field: str, what: str, is_true: Callable[[StatusSection], object]
+        self, field: str, description: str, condition: Callable[[StatusSection], object]
     ) -> StatusSection:
         """Waits until a field of the status meets a condition, and returns it."""
         return self.processes.poll(
-            f"{self.name} {what}",
+            f"{self.name} {description}",
             lambda: self._commands.status(self.client_flags()).get(field) or {},
-            lambda report: report and is_true(report),
+            lambda report: report and condition(report),
             STATUS_POLL_SECONDS,
             TIMEOUT_SECONDS,
             lambda report: f"; its status has {field}: {json.dumps(report)}",
@@ -81,7 +81,10 @@ class Site(site.Site):
         return int(self.call("kv/put", put_request(key))["header"]["revision"])
 
     def keys(self, node: Node | None = None) -> Contents:
-        """With a node, reads its local keys, which is possible even on a standby."""
+        """Reads all keys, verifies their values, and maps each to its revision.
+
+        With a `node`, this is a serializable read of its local data, which even a standby allows.
+        """
         request = ALL_KEYS | {"serializable": node is not None}
         response = self.call("kv/range", request, node)
 

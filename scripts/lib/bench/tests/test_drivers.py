@@ -7,11 +7,11 @@ from xml.etree import ElementTree
 
 from bench import chart, comparison, etcd, failover, growth, replace, web
 from bench.http_load import Sample, parse_wrk
-from bench.load import Row
+from bench.load import LoadResult
 from launcher.processes import Failure
 
 
-def row(rate: float = 1000, **changes: float) -> Row:
+def load_result(rate: float = 1000, **changes: float) -> LoadResult:
     """The result of one run of a load, at `rate` operations per second."""
     latencies = {"p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12}
     return (
@@ -47,11 +47,15 @@ class Comparison(unittest.TestCase):
                 self.assertIn(words[-1], printed.getvalue().splitlines()[-1])
 
     def test_the_table_compares_medians_and_single_rounds(self) -> None:
-        other = comparison.Results(
-            {"put": [row(1000), row(2000, errors=2), row(6000, errors=1)]}, [10, 30, 90], [40]
+        baseline = comparison.ClusterResults(
+            {"put": [load_result(1000), load_result(2000, errors=2), load_result(6000, errors=1)]},
+            memory_after_fill_mib=[10, 30, 90],
+            memory_after_loads_mib=[40],
         )
-        this = comparison.Results(
-            {"put": [row(rate, cpu_us=25) for rate in (4000, 9000, 3000)]}, [5], [6]
+        candidate = comparison.ClusterResults(
+            {"put": [load_result(rate, cpu_us=25) for rate in (4000, 9000, 3000)]},
+            memory_after_fill_mib=[5],
+            memory_after_loads_mib=[6],
         )
         expected = """\
 Medians of 3 rounds, etcd · Quorate:
@@ -63,34 +67,43 @@ Medians of 3 rounds, etcd · Quorate:
 
 Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. \
 Errors: 3 · 0."""
-        self.assertEqual(comparison.table("etcd", other, this), expected)
+        self.assertEqual(comparison.table("etcd", baseline, candidate), expected)
 
     def test_only_the_lone_put_is_compared_with_the_floor(self) -> None:
         # The floor is the least that a replicated write can cost on the machine. The lone put is
         # the load in which a single client writes to the leader.
-        this = comparison.Results(
-            {"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]}
+        candidate = comparison.ClusterResults(
+            {
+                "put": [load_result(1), load_result(1)],
+                comparison.PUT_AT_LEADER: [load_result(500), load_result(1500)],
+            }
         )
         expected = (
             "The floor: 2,500 ops/s, CPU 100 µs/op. A lone put at the leader reaches **0.40** "
             "(0.25–0.50) of that."
         )
-        self.assertEqual(comparison.floor_summary([row(2000), row(3000)], this), expected)
+        self.assertEqual(
+            comparison.floor_summary([load_result(2000), load_result(3000)], candidate), expected
+        )
 
     def test_the_bars_of_the_chart_are_as_long_as_the_ratios(self) -> None:
-        other = comparison.Results({"a & b": [row(1000)], "<c>": [row(1000)], "failed": [row(0)]})
-        this = comparison.Results({"a & b": [row(3000)], "<c>": [row(1000)], "failed": [row(1)]})
-        drawn = ElementTree.fromstring(chart.chart("etcd", other, this))
-        _, longer, shorter = (bar.get("width", "") for bar in drawn.iterfind("{*}rect"))
+        baseline = comparison.ClusterResults(
+            {"a & b": [load_result(1000)], "<c>": [load_result(1000)], "failed": [load_result(0)]}
+        )
+        candidate = comparison.ClusterResults(
+            {"a & b": [load_result(3000)], "<c>": [load_result(1000)], "failed": [load_result(1)]}
+        )
+        svg = ElementTree.fromstring(chart.chart("etcd", baseline, candidate))
+        _background, longer, shorter = (bar.get("width", "") for bar in svg.iterfind("{*}rect"))
         self.assertEqual(int(longer), 3 * int(shorter))
         self.assertEqual(
-            [text.text for text in drawn.iterfind("{*}text")][-4:],
+            [text.text for text in svg.iterfind("{*}text")][-4:],
             ["a & b", "3.0 ×", "<c>", "1.0 ×"],
         )
 
     def test_there_is_no_ratio_to_zero(self) -> None:
-        self.assertEqual(comparison.ratio([0, 0, 1], [1, 1, 1]), "–")
-        self.assertEqual(comparison.ratio([0, 2, 4], [1, 1, 1]), "**0.50** (0.25–0.50)")
+        self.assertEqual(comparison.format_ratio([0, 0, 1], [1, 1, 1]), "–")
+        self.assertEqual(comparison.format_ratio([0, 2, 4], [1, 1, 1]), "**0.50** (0.25–0.50)")
 
 
 # A gap is the pause of writes after a leader was killed.
@@ -107,8 +120,8 @@ class Growth(unittest.TestCase):
         self.assertEqual(growth.key_counts(199), [1, 10, 100])
 
     def test_cells_are_rounded(self) -> None:
-        self.assertEqual(growth.format_cells(row(9878.7, p99_ms=8.26)), "9879 | 8.3 | 100")
-        self.assertEqual(growth.format_cells(row(p99_ms=10.01)), "1000 | 10 | 100")
+        self.assertEqual(growth.format_cells(load_result(9878.7, p99_ms=8.26)), "9879 | 8.3 | 100")
+        self.assertEqual(growth.format_cells(load_result(p99_ms=10.01)), "1000 | 10 | 100")
 
 
 class Replacement(unittest.TestCase):
@@ -126,8 +139,8 @@ class Replacement(unittest.TestCase):
         self.assertTrue(replace.is_replaced(before, [*survivors, {"ID": "4"}]))
 
     def test_pods_take_precedence_over_the_size(self) -> None:
-        self.assertEqual(replace.live_data(1024, 2048).mib, 6)
-        self.assertIn("--key-count 128 ", replace.live_data(2, None).fill)
+        self.assertEqual(replace.initial_data(mib=1024, pods=2048).mib, 6)
+        self.assertIn("--key-count 128 ", replace.initial_data(mib=2, pods=None).fill_arguments)
 
     def test_the_report_compares_the_latency_with_that_before(self) -> None:
         expected = """\
@@ -137,24 +150,28 @@ class Replacement(unittest.TestCase):
 p99 meanwhile is 1.25 times what it was before"""
         self.assertEqual(
             replace.summary(
-                replace.live_data(2, None), 3.12, {"before": row(), "meanwhile": row(p99_ms=10)}
+                replace.initial_data(mib=2, pods=None),
+                3.12,
+                {"before": load_result(), "meanwhile": load_result(p99_ms=10)},
             ),
             expected,
         )
 
 
 class Web(unittest.TestCase):
-    WRK = (
+    WRK_OUTPUT = (
         "    Latency   1.00ms  2.00ms  9.00ms   87.50%\n     50%  {}\n     75%    9.00ms\n"
         "Requests/sec:   1234.50\n"
     )
 
     def test_latencies_of_wrk_become_microseconds(self) -> None:
         for text, microseconds in {"250.00us": 250, "1.50ms": 1500, "2.00s ": 2e6}.items():
-            self.assertEqual(parse_wrk("page", self.WRK.format(text)), Sample(1234.5, microseconds))
+            self.assertEqual(
+                parse_wrk("page", self.WRK_OUTPUT.format(text)), Sample(1234.5, microseconds)
+            )
 
     def test_failed_requests_are_no_result(self) -> None:
-        good = self.WRK.format("1.00ms")
+        good = self.WRK_OUTPUT.format("1.00ms")
         for output in (
             f"{good}  Non-2xx or 3xx responses: 1",
             f"{good}  Socket errors: connect 1",
@@ -163,7 +180,11 @@ class Web(unittest.TestCase):
             self.assertRaisesRegex(Failure, "page", parse_wrk, "page", output)
 
     def test_rates_are_those_of_many_clients_and_latencies_those_of_one(self) -> None:
-        pages = {1: {"axum": [Sample(1, 50)]}, 32: {"axum": [Sample(3000, 2), Sample(1000, 2)]}}
+        # A `Sample` has the requests per second, and the median latency in microseconds.
+        pages = {
+            web.ONE_CLIENT: {"axum": [Sample(1, 50)]},
+            web.MANY_CLIENTS: {"axum": [Sample(3000, 2), Sample(1000, 2)]},
+        }
         writes = {"put": [Sample(1, 900)], "order": [Sample(1, 4000)]}
         alternating = {"storefront": 100, "haproxy-plain": 110, "haproxy": 120, "quorate": 115.5}
         expected = """\

@@ -1,6 +1,6 @@
-"""Takes the place of a kubelet, which needs a privileged container: runs the pods of one Kubernetes
-node in ordinary containers of Docker.
+"""A substitute for the kubelet, which would need a privileged container. It runs the pods of one
+Kubernetes node in ordinary Docker containers.
 
-It does what the chart's pods ask for, and fails on other kinds of volumes, variables, probes and
-hooks.
+It supports only the features that the chart's pods use, and fails on other kinds of volumes,
+variables, probes and hooks.
 """

@@ -1,4 +1,4 @@
-"""The API server, for the threads of the pods."""
+"""A client of the Kubernetes API server, shared by the threads that run the pods."""
 
 import threading
 import time
@@ -8,21 +8,21 @@ from kube.control_plane import ControlPlane
 from launcher.client import Response
 from launcher.processes import WAIT_SECONDS_MAX, WaitTimeout
 
-REPEAT_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 
 
-class Api:
-    def __init__(self, plane: ControlPlane) -> None:
-        self._client = plane.client()
+class ApiClient:
+    def __init__(self, control_plane: ControlPlane) -> None:
+        self._client = control_plane.client()
         self._lock = threading.Lock()
 
     def call(self, method: str, path: str, body: object = None) -> Response:
-        """Repeats a call that the server has not taken, as a kubelet does."""
+        """Retries while the API server is unavailable, as a kubelet does."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while (response := self._send(method, path, body)).is_outage:
             if time.monotonic() > deadline:
                 raise WaitTimeout(f"{method} {path}: {response}")
-            time.sleep(REPEAT_SECONDS)
+            time.sleep(RETRY_SECONDS)
         return response
 
     def get(self, path: str) -> Any:

@@ -1,4 +1,4 @@
-"""One start of a container: its command, its probes and its hook."""
+"""One start of a container: its command, its probes and its preStop hook."""
 
 import math
 import subprocess
@@ -18,23 +18,26 @@ from .variables import expand
 GRACE_SECONDS_MIN = 2
 
 
-def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> list[str]:
+def docker_run_arguments(
+    spec: Any, variables: dict[str, str], volumes: dict[str, str]
+) -> list[str]:
     """The arguments of `docker run` for a container: its flags, its image and its command.
 
     `volumes` maps names to paths on the host. The path of a read-only volume ends with `:ro`.
     """
     security = spec["securityContext"]
-    words = [
+    flags = [
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
         f"--read-only={security['readOnlyRootFilesystem']}",
     ]
-    words += [
+    flags += [
         f"--security-opt=no-new-privileges={not security['allowPrivilegeEscalation']}".lower()
     ]
-    words += [f"--cap-drop={name}" for name in security["capabilities"]["drop"]]
-    words += [f"--env={name}={value}" for name, value in variables.items()]
+    flags += [f"--cap-drop={name}" for name in security["capabilities"]["drop"]]
+    flags += [f"--env={name}={value}" for name, value in variables.items()]
     if memory := spec["resources"].get("limits", {}).get("memory"):
-        words.append(f"--memory={memory.removesuffix('i')}")
+        # Docker writes the units Mi and Gi as M and G.
+        flags.append(f"--memory={memory.removesuffix('i')}")
 
     for mount in spec.get("volumeMounts", []):
         if mount.get("subPath"):
@@ -42,12 +45,12 @@ def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> li
         source = volumes[mount["name"]]
         is_read_only = mount.get("readOnly") or source.endswith(":ro")
         mode = "ro" if is_read_only else "rw"
-        words.append(f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{mode}")
+        flags.append(f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{mode}")
 
     command = [expand(word, variables) for word in spec.get("command", [])]
     arguments = [expand(word, variables) for word in spec.get("args", [])]
     return [
-        *words,
+        *flags,
         *(f"--entrypoint={program}" for program in command[:1]),
         spec["image"],
         *command[1:],
@@ -67,85 +70,91 @@ class Container:
         self._ended = threading.Event()
 
         with log.open("ab") as file:
-            self._logs = subprocess.Popen(
+            self._docker_logs = subprocess.Popen(
                 [DOCKER, "logs", "--follow", "--timestamps", self.id], stdout=file, stderr=file
             )
-        self._waiting = subprocess.Popen([DOCKER, "wait", self.id], stdout=subprocess.PIPE)
+        self._docker_wait = subprocess.Popen([DOCKER, "wait", self.id], stdout=subprocess.PIPE)
 
     def has_exited(self) -> bool:
-        return self._waiting.poll() is not None
+        return self._docker_wait.poll() is not None
 
     def start_probes(self, spawn: Callable[[Callable[[], None]], object]) -> None:
-        """Runs the startup probe until it succeeds, and then the other two side by side."""
+        """Runs the startup probe until it succeeds, and then the liveness and readiness probes.
 
-        def after_start() -> None:
-            for result in self._probe_results("startupProbe"):
-                if result:
+        `spawn` runs a function in a new thread.
+        """
+
+        def run_startup_then_readiness() -> None:
+            for has_succeeded in self._probe_results("startupProbe"):
+                if has_succeeded:
                     break
                 self.failed_probe = "startupProbe"
-            spawn(liveness)
-            for result in self._probe_results("readinessProbe"):
-                self.is_ready = result
+            spawn(run_liveness)
+            for has_succeeded in self._probe_results("readinessProbe"):
+                self.is_ready = has_succeeded
 
-        def liveness() -> None:
+        def run_liveness() -> None:
             if not all(self._probe_results("livenessProbe")):
                 self.failed_probe = "livenessProbe"
 
-        spawn(after_start)
+        spawn(run_startup_then_readiness)
 
     def stop(self, grace_seconds: float) -> None:
-        """Runs the hook, sends SIGTERM, and SIGKILL when the time is over."""
+        """Runs the preStop hook, sends SIGTERM, and sends SIGKILL when the grace period is over."""
         deadline = time.monotonic() + grace_seconds
         if hook := self._spec.get("lifecycle", {}).get("preStop"):
-            self._execute(hook["exec"]["command"], grace_seconds)
+            self._exec_succeeds(hook["exec"]["command"], grace_seconds)
 
         seconds_left = max(GRACE_SECONDS_MIN, math.ceil(deadline - time.monotonic()))
         docker("stop", "-t", str(seconds_left), self.id)
 
-    def remove(self) -> int:
-        """Waits for its end, and returns the exit code."""
-        code = int(self._waiting.communicate()[0])
+    def wait_and_remove(self) -> int:
+        """Waits until the container exits, removes it, and returns its exit code."""
+        output, _ = self._docker_wait.communicate()
+        code = int(output)
         self.is_ready = False
         self._ended.set()
-        self._logs.wait()
+        self._docker_logs.wait()
         docker("rm", self.id)
         return code
 
     def _probe_results(self, kind: str) -> Iterator[bool]:
-        """Yields each success, and each failure from the threshold on.
+        """Runs a probe periodically, until the container is removed.
 
-        A probe that does not exist succeeds once.
+        Yields True for each success, and False for each failure once `failureThreshold` is reached.
+        If the container has no such probe, yields a single True.
         """
-        probe, failures = self._spec.get(kind), 0
+        probe, consecutive_failures = self._spec.get(kind), 0
         if not probe:
             yield True
             return
 
-        pause = probe.get("initialDelaySeconds", 0)
-        while not self._ended.wait(pause):
+        delay_seconds = probe.get("initialDelaySeconds", 0)
+        while not self._ended.wait(delay_seconds):
             began = time.monotonic()
-            failures = 0 if self._succeeds(probe) else failures + 1
-            if failures == 0 or failures >= probe["failureThreshold"]:
-                yield failures == 0
-            pause = max(0, began + probe["periodSeconds"] - time.monotonic())
+            consecutive_failures = 0 if self._probe_succeeds(probe) else consecutive_failures + 1
+            if consecutive_failures == 0 or consecutive_failures >= probe["failureThreshold"]:
+                yield consecutive_failures == 0
+            delay_seconds = max(0, began + probe["periodSeconds"] - time.monotonic())
 
-    def _succeeds(self, probe: Any) -> bool:
+    def _probe_succeeds(self, probe: Any) -> bool:
         if "exec" in probe:
-            return self._execute(probe["exec"]["command"], probe["timeoutSeconds"])
+            return self._exec_succeeds(probe["exec"]["command"], probe["timeoutSeconds"])
 
         request = probe["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self._spec["ports"]}
-        client = Client(ports[request["port"]], None, probe["timeoutSeconds"], self._address)
+        no_tls = None
+        client = Client(ports[request["port"]], no_tls, probe["timeoutSeconds"], self._address)
         return client.call_once("GET", request["path"]).is_ok
 
-    def _execute(self, command: list[str], seconds_max: float) -> bool:
+    def _exec_succeeds(self, command: list[str], seconds_max: float) -> bool:
         try:
-            done = subprocess.run(
+            completed = subprocess.run(
                 [DOCKER, "exec", self.id, *command],
                 capture_output=True,
                 timeout=seconds_max,
                 check=False,
             )
-            return done.returncode == 0
+            return completed.returncode == 0
         except subprocess.TimeoutExpired:
             return False

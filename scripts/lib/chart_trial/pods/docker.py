@@ -9,7 +9,7 @@ DOCKER = shutil.which("docker") or "docker"
 
 
 def docker(*arguments: str) -> str:
-    done = subprocess.run([DOCKER, *arguments], text=True, capture_output=True, check=False)
-    if done.returncode != 0:
-        raise Failure(f"docker {arguments[0]} failed: {done.stderr}")
-    return done.stdout.strip()
+    completed = subprocess.run([DOCKER, *arguments], text=True, capture_output=True, check=False)
+    if completed.returncode != 0:
+        raise Failure(f"docker {arguments[0]} failed: {completed.stderr}")
+    return completed.stdout.strip()

@@ -8,8 +8,12 @@ from launcher.client import Response, to_base64
 from launcher.history import History
 from launcher.processes import Failure
 
+CLIENT_ID = 1
 
-class Node:
+
+class FakeNode:
+    """Gives the same response to every call."""
+
     name = "quorate-0"
 
     def __init__(self, status, answer):
@@ -20,28 +24,38 @@ class Node:
 
 
 def range_response(**revisions):
-    pairs = {to_base64(f"p/{name}"): revision for name, revision in revisions.items()}
+    """A response with the key `p/NAME` at the given revision, for each argument NAME."""
+    revisions_by_key = {to_base64(f"p/{name}"): revision for name, revision in revisions.items()}
     return {
         "kvs": [
-            {"key": key, "value": key, "create_revision": at, "mod_revision": at, "version": 1}
-            for key, at in pairs.items()
+            {
+                "key": key,
+                "value": key,
+                "create_revision": revision,
+                "mod_revision": revision,
+                "version": 1,
+            }
+            for key, revision in revisions_by_key.items()
         ]
     }
 
 
 class Writes(unittest.TestCase):
     def setUp(self):
+        # The history records the clients' requests, here for keys with the prefix `p/`.
         self.history = History("p/")
         for name, revision in {"a": 2, "b": 3}.items():
             self.history.put(
-                1, Node(200, {"header": {"revision": revision, "cluster_id": "7"}}), name
+                CLIENT_ID,
+                FakeNode(200, {"header": {"revision": revision, "cluster_id": "7"}}),
+                name,
             )
 
     def test_a_write_that_is_missing_or_has_another_revision_is_lost(self):
         self.history.require_writes("n", range_response(a=2, b=3))
-        for wrong in [range_response(a=2), range_response(a=2, b=4), {}]:
+        for wrong_response in [range_response(a=2), range_response(a=2, b=4), {}]:
             with self.assertRaisesRegex(Failure, "acknowledged writes"):
-                self.history.require_writes("n", wrong)
+                self.history.require_writes("n", wrong_response)
 
     def test_an_archive_needs_only_the_writes_up_to_its_end(self):
         self.history.require_writes("n", range_response(a=2), up_to=2)
@@ -53,7 +67,7 @@ class Writes(unittest.TestCase):
             "this cluster is a standby": "failed",
             "request timed out": "unknown",
         }.items():
-            self.history.put(1, Node(503, {"message": message}), "c")
+            self.history.put(CLIENT_ID, FakeNode(503, {"message": message}), "c")
             self.assertEqual(list(self.history.records[-1]["outcome"]), [outcome])
         self.assertNotIn("p/c", self.history.acknowledged)
 
@@ -70,6 +84,6 @@ class Variables(unittest.TestCase):
         ]
         container = {"envFrom": [{"configMapRef": {"name": "m"}}], "env": variables}
         self.assertEqual(
-            environment(container, {}, "", lambda _: {"data": {"B": "map"}}),
+            environment(container, pod={}, pod_ip="", get_object=lambda _: {"data": {"B": "map"}}),
             {"A": "map$(C)", "B": "own", "C": "late"},
         )
