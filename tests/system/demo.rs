@@ -20,9 +20,9 @@ use tokio::process::{Child, ChildStdout, Command};
 /// clients on the base port, and browsers on the next one. Node N serves clients on the base port
 /// plus 10 * N, and peers on the next one.
 pub(crate) const PORT_COUNT: u16 = 52;
-/// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful
-/// result.
+/// The number of clients that write while nodes are restarted.
 const CLIENTS: usize = 4;
+/// The minimum number of writes for a meaningful result.
 const WRITES_MIN: usize = 200;
 
 pub(crate) struct Demo {
@@ -197,6 +197,7 @@ async fn data_persists_after_the_demo_is_killed() {
     demo.wait_for_exit().await;
     wait_for_all_to_exit(dir.path(), base_port).await;
 
+    // The data is that of three nodes, so a different `--nodes` is rejected.
     let rejected = quorate()
         .args([
             "demo",
@@ -289,7 +290,7 @@ async fn tls_demo_serves_clients_and_requires_certificates() {
     // This panics unless the demo has found out which node is the leader.
     demo.leader();
 
-    let export = demo
+    let export_line = demo
         .seen_lines
         .iter()
         .find(|line| line.contains("export ETCDCTL_CACERT="))
@@ -303,12 +304,12 @@ async fn tls_demo_serves_clients_and_requires_certificates() {
             .run()
     };
 
-    let page = format!(
+    let fetch_page = format!(
         "curl -sSf --cacert $ETCDCTL_CACERT https://localhost:{}",
         base_port + 1
     );
     let output = run(format!(
-        "{export}; quorate put {endpoint_flag} greeting hello; {page} >page; quorate get {endpoint_flag} greeting"
+        "{export_line}; quorate put {endpoint_flag} greeting hello; {fetch_page} >page; quorate get {endpoint_flag} greeting"
     ));
     assert!(output.status.success(), "{output:?}");
     assert!(
@@ -317,7 +318,8 @@ async fn tls_demo_serves_clients_and_requires_certificates() {
             .contains("<form")
     );
 
-    for port in [base_port, base_port + 10] {
+    let n1_client_port = base_port + 10;
+    for port in [base_port, n1_client_port] {
         let rejected = run(format!(
             "ETCDCTL_CACERT=quorate-data/certs/client-ca.pem quorate get --endpoints 127.0.0.1:{port} greeting"
         ));
@@ -382,7 +384,9 @@ async fn a_running_demo_can_be_broken() {
 async fn taken_ports_are_reported_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
     let base_port = free_ports(PORT_COUNT);
-    let taken: Vec<TcpListener> = [base_port + 1, base_port + 21]
+    let browser_port = base_port + 1;
+    let n2_peer_port = base_port + 21;
+    let listeners: Vec<TcpListener> = [browser_port, n2_peer_port]
         .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap())
         .into();
 
@@ -391,14 +395,13 @@ async fn taken_ports_are_reported_before_anything_starts() {
         .current_dir(dir.path())
         .run_async()
         .await;
-    drop(taken);
+    drop(listeners);
 
     let expected = format!(
         "error: port {} is in use (needed by n2 for its peers)\n\
          port {} is in use (needed by balancer for browsers)\n\
          nothing was started; use other ports with --base-port PORT\n",
-        base_port + 21,
-        base_port + 1,
+        n2_peer_port, browser_port,
     );
     let printed = String::from_utf8_lossy(&output.stderr);
     let lines = printed
@@ -436,28 +439,28 @@ async fn a_rolling_restart_fails_no_write_through_the_balancer() {
     demo.wait_until_ready().await;
 
     let load = Load::start(&format!("127.0.0.1:{}", demo.base_port), CLIENTS);
-    let restarted = std::process::Command::new(concat!(
+    let restart_output = std::process::Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/rolling-restart"
     ))
     .args(["--demo", "--base-port", &demo.base_port.to_string()])
     .run_async()
     .await;
-    let written = load.stop().await;
+    let writes = load.stop().await;
 
-    assert!(restarted.status.success(), "{restarted:?}");
-    let printed = String::from_utf8_lossy(&restarted.stdout);
+    assert!(restart_output.status.success(), "{restart_output:?}");
+    let printed = String::from_utf8_lossy(&restart_output.stdout);
     assert!(printed.ends_with("restarted 3 nodes\n"), "{printed}");
     assert!(
-        written.failures.is_empty(),
+        writes.failures.is_empty(),
         "{:?}\n{}",
-        written.failures,
+        writes.failures,
         node_logs(dir.path())
     );
     assert!(
-        written.acknowledged.len() >= WRITES_MIN,
+        writes.acknowledged.len() >= WRITES_MIN,
         "only {} writes",
-        written.acknowledged.len()
+        writes.acknowledged.len()
     );
 
     demo.signal(Signal::INT);

@@ -12,7 +12,10 @@ use quorate_harness::{
 use serde_json::{Value, json};
 
 const WINDOW_WIDTH: u32 = 1280;
-const HAS_SCRIPTS: bool = true;
+const JAVASCRIPT_ENABLED: bool = true;
+const EXIT_HEALTHY: i32 = 0;
+const EXIT_WARNING: i32 = 1;
+const EXIT_ERROR: i32 = 2;
 
 /// Runs `quorate ARGS`, and returns its standard output and error, whatever its exit code.
 async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
@@ -23,8 +26,7 @@ async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
     command.current_dir(dir).run_async().await.text()
 }
 
-/// Waits until `quorate status --check` exits with `code`: 0 if the cluster is healthy, 1 for a
-/// warning, and 2 for an error.
+/// Waits until `quorate status --check` exits with `code`.
 async fn wait_for_check_exit_code(code: i32, endpoint: &str) {
     eventually(&format!("exit code {code}"), || async {
         let mut command = quorate();
@@ -37,10 +39,10 @@ async fn wait_for_check_exit_code(code: i32, endpoint: &str) {
     .await;
 }
 
-/// Waits for a text that has all of these parts, and returns it.
-async fn wait_for_text(parts: &[&str], text: impl AsyncFn() -> String) -> String {
+/// Calls `read_text` until the result contains all of `parts`, and returns that result.
+async fn wait_for_text(parts: &[&str], read_text: impl AsyncFn() -> String) -> String {
     eventually(&format!("{parts:?}"), || async {
-        let text = text().await;
+        let text = read_text().await;
         if parts.iter().all(|part| text.contains(part)) {
             Ok(text)
         } else {
@@ -50,8 +52,8 @@ async fn wait_for_text(parts: &[&str], text: impl AsyncFn() -> String) -> String
     .await
 }
 
-async fn wait_for_status(cluster: &Cluster, index: usize, parts: &[&str]) -> String {
-    let url = &cluster.members[index].client_url;
+async fn wait_for_status(cluster: &Cluster, node_index: usize, parts: &[&str]) -> String {
+    let url = &cluster.members[node_index].client_url;
     wait_for_text(parts, async || {
         run_client(cluster.dir(), url, "status").await
     })
@@ -94,7 +96,7 @@ async fn wiped_majority_is_reported_as_lost_data() {
     .await;
     assert!(!printed.contains("member remove"), "{printed}");
     wait_for_status(&cluster, 1, &["[not-a-member]"]).await;
-    wait_for_check_exit_code(2, &cluster.members[0].client_url).await;
+    wait_for_check_exit_code(EXIT_ERROR, &cluster.members[0].client_url).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,9 +116,9 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     .await;
 
     // Nothing listens on the second endpoint.
-    let with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
+    let endpoints_with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
     wait_for_text(&["connection refused [endpoint-fails]"], async || {
-        run_client(cluster.dir(), &with_typo, "status").await
+        run_client(cluster.dir(), &endpoints_with_typo, "status").await
     })
     .await;
     // Neither this key nor its value may appear in the report below.
@@ -150,7 +152,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     let printed = run_client(cluster.dir(), &url, "status --report /dev/stdout").await;
     assert!(serde_json::from_str::<Value>(&printed).is_ok(), "{printed}");
 
-    wait_for_check_exit_code(1, &url).await;
+    wait_for_check_exit_code(EXIT_WARNING, &url).await;
     let rejected = run_client(cluster.dir(), &url, "status --check -w fields").await;
     assert!(
         rejected.contains("does not support this output format"),
@@ -165,8 +167,8 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
         "status --report report.json --command-timeout=1s",
     )
     .await;
-    let kept = std::fs::read_to_string(cluster.dir().join("report.json")).unwrap();
-    assert_eq!(kept, report, "{failed}");
+    let report_after_failure = std::fs::read_to_string(cluster.dir().join("report.json")).unwrap();
+    assert_eq!(report_after_failure, report, "{failed}");
 
     // Remove `--max-txn-ops`, so that the settings no longer differ.
     cluster.nodes[2].program().arguments.pop();
@@ -180,7 +182,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
         get(&format!("{url}/v1/cluster")).await
     })
     .await;
-    wait_for_check_exit_code(0, &url).await;
+    wait_for_check_exit_code(EXIT_HEALTHY, &url).await;
 }
 
 /// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its
@@ -193,12 +195,12 @@ async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
     command.current_dir(dir).run_async().await.assert_success();
 
     let first_port = free_ports(3);
-    let client = first_port;
-    let peer = first_port + 1;
-    let metrics = first_port + 2;
+    let client_port = first_port;
+    let peer_port = first_port + 1;
+    let metrics_port = first_port + 2;
     let flags = format!(
-        "node --name=n1 --data-dir=DIR/data --listen-client-urls=https://127.0.0.1:{client} --listen-peer-urls=https://127.0.0.1:{peer} \
-         --listen-metrics-urls=http://127.0.0.1:{metrics} --cert-file=DIR/day.pem --key-file=DIR/day-key.pem \
+        "node --name=n1 --data-dir=DIR/data --listen-client-urls=https://127.0.0.1:{client_port} --listen-peer-urls=https://127.0.0.1:{peer_port} \
+         --listen-metrics-urls=http://127.0.0.1:{metrics_port} --cert-file=DIR/day.pem --key-file=DIR/day-key.pem \
          --peer-cert-file=DIR/peer.pem --peer-key-file=DIR/peer-key.pem --peer-trusted-ca-file=DIR/peer-ca.pem"
     );
     let flags = flags
@@ -206,15 +208,15 @@ async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
         .map(|flag| flag.replace("DIR", dir.to_str().unwrap()));
 
     let mut node = Process::start("n1", dir, flags);
-    node.until_ok(&format!("http://127.0.0.1:{metrics}/readyz"))
+    node.until_ok(&format!("http://127.0.0.1:{metrics_port}/readyz"))
         .await;
-    (node, [client, peer, metrics])
+    (node, [client_port, peer_port, metrics_port])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiring_certificate_and_client_on_peer_port_are_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, [client, peer, metrics]) = start_tls_node(dir.path()).await;
+    let (node, [client_port, peer_port, metrics_port]) = start_tls_node(dir.path()).await;
     let run_on_port = async |port: u16, args: &str| {
         let args = format!("--cacert client-ca.pem {args}");
         run_client(dir.path(), &format!("https://127.0.0.1:{port}"), &args).await
@@ -222,15 +224,15 @@ async fn expiring_certificate_and_client_on_peer_port_are_reported() {
 
     // Only the first digit of the remaining hours is matched.
     let expected = ["[certificate-expires]", "n1, --cert-file: expires in 2"];
-    wait_for_text(&expected, async || run_on_port(client, "status").await).await;
+    wait_for_text(&expected, async || run_on_port(client_port, "status").await).await;
     wait_for_text(&["certificate-expires"], async || node.log()).await;
     // Only the first digit of the Unix time is matched.
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
-    let metrics = format!("http://127.0.0.1:{metrics}/metrics");
-    wait_for_text(&[expiry], async || get(&metrics).await).await;
+    let metrics_url = format!("http://127.0.0.1:{metrics_port}/metrics");
+    wait_for_text(&[expiry], async || get(&metrics_url).await).await;
 
     wait_for_text(&["this is the peer port; use"], async || {
-        run_on_port(peer, "get a").await
+        run_on_port(peer_port, "get a").await
     })
     .await;
 }
@@ -239,8 +241,9 @@ async fn expiring_certificate_and_client_on_peer_port_are_reported() {
 async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
     let cluster = Launcher::new(1).start().await;
     let url = &cluster.members[0].client_url;
-    let unused = free_ports(1);
-    let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused},{url}");
+    let unused_port = free_ports(1);
+    // Nothing listens on the first peer URL, and the second one is the client URL of n1.
+    let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused_port},{url}");
     let added = run_client(cluster.dir(), url, &add).await;
     assert!(added.contains("added"), "{added}");
 
@@ -318,20 +321,21 @@ async fn permission_error_names_the_permission_and_the_grant_command() {
             "{printed}"
         );
 
-        let advice = printed
+        // Run the command that the error suggests. The request must then succeed.
+        let grant_command = printed
             .split_once("as root: ")
             .unwrap()
             .1
             .trim()
             .replace("ROLE", "shop");
-        run(&format!("--user root:secret {advice}")).await;
+        run(&format!("--user root:secret {grant_command}")).await;
         let printed = run(&as_ann).await;
         assert!(!printed.contains("error"), "{printed}");
     }
 }
 
-/// Replaces the faults of a node that runs with `--demo`.
-async fn inject_faults(cluster: &Cluster, index: usize, faults: Value) {
+/// Replaces the simulated faults of a node that runs with `--demo`. An empty object clears them.
+async fn set_faults(cluster: &Cluster, index: usize, faults: Value) {
     let url = format!("{}/quorate/faults", cluster.members[index].peer_url);
     let response = http_client().put(url).json(&faults).send().await.unwrap();
     assert!(response.status().is_success(), "{response:?}");
@@ -359,7 +363,7 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     let leader = cluster.agreed_leader().await;
     let first_follower = (leader + 1) % 3;
     let second_follower = (leader + 2) % 3;
-    let browser = Browser::open(WINDOW_WIDTH, HAS_SCRIPTS).await;
+    let browser = Browser::open(WINDOW_WIDTH, JAVASCRIPT_ENABLED).await;
     browser
         .go(&format!("{}/console/", cluster.members[leader].client_url))
         .await;
@@ -372,17 +376,17 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
         (second_follower, first_follower),
     ] {
         let address = cluster.members[to].peer_url.replace("http://", "");
-        inject_faults(&cluster, from, json!({ "unreachable": [address] })).await;
+        set_faults(&cluster, from, json!({ "unreachable": [address] })).await;
     }
     wait_for_fault_labels(&browser, json!(["cut"])).await;
     browser.wait_for_text("cannot lose a node").await;
 
     let client_count = 1;
     let load = Load::start(cluster.members[leader].address(), client_count);
-    inject_faults(&cluster, first_follower, json!({ "sync_delay_ms": 400 })).await;
-    inject_faults(&cluster, second_follower, json!({})).await;
+    set_faults(&cluster, first_follower, json!({ "sync_delay_ms": 400 })).await;
+    set_faults(&cluster, second_follower, json!({})).await;
     wait_for_fault_labels(&browser, json!(["disk slow"])).await;
-    inject_faults(&cluster, first_follower, json!({})).await;
+    set_faults(&cluster, first_follower, json!({})).await;
     wait_for_fault_labels(&browser, json!([])).await;
     load.stop().await;
 }
@@ -393,7 +397,8 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
         return;
     }
 
-    let system = System::start(1).await;
+    let node_count = 1;
+    let system = System::start(node_count).await;
     // Announce a third web app, at a port on which nothing listens.
     let announcement = format!(
         r#"put services/webapp/gone {{"address":"127.0.0.1:{}"}}"#,
@@ -405,7 +410,7 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     })
     .await;
 
-    let browser = Browser::open(WINDOW_WIDTH, HAS_SCRIPTS).await;
+    let browser = Browser::open(WINDOW_WIDTH, JAVASCRIPT_ENABLED).await;
     browser
         .go(&format!("http://{endpoint}/console/#/services"))
         .await;

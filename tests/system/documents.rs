@@ -4,6 +4,10 @@ use kv_client::{Document, DocumentError, Documents};
 use quorate_harness::{put, single_node};
 use serde::{Deserialize, Serialize};
 
+const FROM_START: Option<&str> = None;
+/// A limit that exceeds the number of documents in any test.
+const LARGE_LIMIT: u32 = 10;
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Product {
     name: String,
@@ -58,15 +62,15 @@ async fn stale_document_updates_are_rejected() {
     let tie = product("Tie", 5);
     // `as_read` holds if a document is unchanged, or with `None` if it does not exist. `change_if`
     // returns the new revision, or `None` if a condition does not hold.
-    let replace = async |hat: Option<&Document<Product>>| {
+    let replace_hat_with_tie = async |hat: Option<&Document<Product>>| {
         let conditions = vec![products.as_read("hat", hat), products.as_read("tie", None)];
         let changes = vec![products.put("tie", &tie).unwrap(), products.remove("hat")];
         client.change_if(conditions, changes).await.unwrap()
     };
-    assert_eq!(replace(None).await, None);
-    assert_eq!(replace(Some(&hat)).await, None);
-    let revision = replace(Some(&twice_sold)).await.unwrap();
-    let remaining = products.list(None, 10).await.unwrap();
+    assert_eq!(replace_hat_with_tie(None).await, None);
+    assert_eq!(replace_hat_with_tie(Some(&hat)).await, None);
+    let revision = replace_hat_with_tie(Some(&twice_sold)).await.unwrap();
+    let remaining = products.list(FROM_START, LARGE_LIMIT).await.unwrap();
     assert_eq!(
         (names(&remaining), remaining[0].revision),
         (vec!["tie"], revision)
@@ -86,13 +90,20 @@ async fn documents_are_listed_in_pages() {
         put(&client, key, "").await.unwrap();
     }
 
-    let first = products.list(None, 2).await.unwrap();
-    assert_eq!(names(&first), ["a", "a/1"]);
-    let rest = products.list(Some("a/1"), 10).await.unwrap();
+    let first_page = products.list(FROM_START, 2).await.unwrap();
+    assert_eq!(names(&first_page), ["a", "a/1"]);
+    let rest = products.list(Some("a/1"), LARGE_LIMIT).await.unwrap();
     assert_eq!(names(&rest), ["b", "c"]);
-    assert!(products.list(Some("c"), 10).await.unwrap().is_empty());
-    assert!(products.list(None, 0).await.unwrap().is_empty());
+    assert!(
+        products
+            .list(Some("c"), LARGE_LIMIT)
+            .await
+            .unwrap()
+            .is_empty()
+    );
+    assert!(products.list(FROM_START, 0).await.unwrap().is_empty());
     assert_eq!(names(&products.newest(3).await.unwrap()), ["c", "a/1", "a"]);
+    // `below("a")` has the documents under `products/a/`.
     assert_eq!(names(&products.below("a").newest(3).await.unwrap()), ["1"]);
 
     put(&client, "products/d", "no JSON").await.unwrap();

@@ -35,7 +35,7 @@ async fn force_failover(cluster: &mut Cluster, fault: impl FnOnce(&mut Process))
         .status(&cluster.members[leader].client_url)
         .await
         .unwrap();
-    let before = count_leader_lost_messages(cluster, status.raft_term);
+    let count_before = count_leader_lost_messages(cluster, status.raft_term);
 
     fault(&mut cluster.nodes[leader]);
     eventually_within("a write", NEW_LEADER_TIMEOUT, async || {
@@ -46,28 +46,39 @@ async fn force_failover(cluster: &mut Cluster, fault: impl FnOnce(&mut Process))
     .await;
     (
         leader,
-        count_leader_lost_messages(cluster, status.raft_term) > before,
+        count_leader_lost_messages(cluster, status.raft_term) > count_before,
     )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_leader_is_detected_before_the_election_timeout_but_paused_one_is_not() {
     let mut cluster = Launcher::new(3).start().await;
-    let (killed, is_dead) = force_failover(&mut cluster, Process::kill).await;
-    assert!(is_dead, "the others waited for the election timeout");
+    let (killed_index, is_detected_early) = force_failover(&mut cluster, Process::kill).await;
+    assert!(
+        is_detected_early,
+        "the others waited for the election timeout"
+    );
 
-    cluster.nodes[killed].start_again();
-    let (_, is_dead) = force_failover(&mut cluster, |leader| leader.signal(Signal::STOP)).await;
-    assert!(!is_dead, "the others did not wait for the election timeout");
+    cluster.nodes[killed_index].start_again();
+    let (_, is_detected_early) =
+        force_failover(&mut cluster, |leader| leader.signal(Signal::STOP)).await;
+    assert!(
+        !is_detected_early,
+        "the others did not wait for the election timeout"
+    );
 }
 
 /// In etcd, only the leader accepts `move-leader`. Here it is sent to a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_can_move_the_leader() {
     let cluster = Launcher::new(3).start().await;
-    let next = (cluster.agreed_leader().await + 1) % 3;
-    let endpoint = &cluster.members[next].client_url;
-    let status = cluster.client_of([next]).status(endpoint).await.unwrap();
+    let follower = (cluster.agreed_leader().await + 1) % 3;
+    let endpoint = &cluster.members[follower].client_url;
+    let status = cluster
+        .client_of([follower])
+        .status(endpoint)
+        .await
+        .unwrap();
     let id = format!("{:x}", status.header.unwrap().member_id);
 
     // The leader may not know yet that the node has caught up.
@@ -77,5 +88,5 @@ async fn every_node_can_move_the_leader() {
         command.run_async().await.into_result()
     })
     .await;
-    assert_eq!(cluster.agreed_leader().await, next);
+    assert_eq!(cluster.agreed_leader().await, follower);
 }

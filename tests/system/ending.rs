@@ -14,6 +14,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
+const ONE_NODE: usize = 1;
+const THREE_NODES: usize = 3;
+
 /// `quorate ARGS`, with its output in a pipe.
 fn piped_command(args: &[&str]) -> Command {
     let mut command = Command::new(quorate_path());
@@ -31,9 +34,9 @@ async fn assert_exits_successfully(description: &str, mut child: Child) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_end_when_their_output_is_closed() {
-    let system = System::start(1).await;
+    let system = System::start(ONE_NODE).await;
     let kv = system.kv_address();
-    let run = |args: &str| {
+    let piped_client = |args: &str| {
         let args: Vec<&str> = args.split(' ').chain(["--endpoints", &kv]).collect();
         piped_command(&args)
     };
@@ -52,11 +55,11 @@ async fn commands_end_when_their_output_is_closed() {
         "elect chair ada --ttl 3600",
         "elect chair eve --ttl 3600",
     ] {
-        let mut child = run(args).spawn().unwrap();
+        let mut child = piped_client(args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = tokio::time::timeout(DEADLINE, lines.next_line()).await;
+        let first_line = tokio::time::timeout(DEADLINE, lines.next_line()).await;
         assert!(
-            first.expect(args).unwrap().is_some(),
+            first_line.expect(args).unwrap().is_some(),
             "{args} prints nothing"
         );
         drop(lines);
@@ -65,7 +68,7 @@ async fn commands_end_when_their_output_is_closed() {
 
     // As with `| true`. The watches must notice the closed output without printing anything.
     for args in ["watch key", "watch -i", "elect --listen nobody", "repl"] {
-        let mut child = run(args).stdin(Stdio::piped()).spawn().unwrap();
+        let mut child = piped_client(args).stdin(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
         // Keep the input open until the command exits, so that its end is not the cause. `repl`
         // gets a command, so that it has something to print.
@@ -100,10 +103,11 @@ async fn help_and_completion_succeed_with_closed_stdout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_keep_running_when_their_log_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
-    let first = free_ports(6);
+    let first_port = free_ports(6);
     let [client, peer, kv, http, stats, web] =
-        [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first + offset));
+        [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset));
     let data = dir.path().join("data").display().to_string();
+    // For each server: the address of its `/readyz`, and its command line.
     let servers = [
         (
             &client,
@@ -157,7 +161,7 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
 async fn node_exits_with_an_error_when_its_store_cannot_write() {
     use rustix::process::{Resource, Rlimit, prlimit};
 
-    let mut system = System::start(1).await;
+    let mut system = System::start(ONE_NODE).await;
     // This connection is made while the node can still accept one.
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = system.cluster.urls().remove(0);
@@ -182,8 +186,10 @@ async fn node_exits_with_an_error_when_its_store_cannot_write() {
     // The large values fill a file of the store, but no segment of the log. The next value needs
     // another file.
     let writes = async {
-        for bytes in [1 << 20; 5].into_iter().chain(std::iter::repeat(8)) {
-            let mut value = vec![0; bytes];
+        let large_sizes = [1 << 20; 5];
+        let small_sizes = std::iter::repeat(8);
+        for size in large_sizes.into_iter().chain(small_sizes) {
+            let mut value = vec![0; size];
             rand::fill(&mut value[..]);
             if put(value).await.is_err() {
                 return;
@@ -213,7 +219,7 @@ async fn keep_reading(url: String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_stop_under_load_log_no_error() {
-    let mut system = System::start(3).await;
+    let mut system = System::start(THREE_NODES).await;
     let mut readers = JoinSet::new();
     for url in system.cluster.urls() {
         readers.spawn(keep_reading(url));
@@ -221,7 +227,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
     let writers = 2;
     let load = Load::start(&system.kv_address(), writers);
 
-    let stop = async |node: &mut Process| {
+    let stop_and_check_log = async |node: &mut Process| {
         let logged_before = node.log().len();
         assert!(
             node.terminate(DEADLINE).await.success(),
@@ -238,15 +244,15 @@ async fn nodes_that_stop_under_load_log_no_error() {
     // Restart the leader and a follower in turn.
     for offset_from_leader in [0, 1, 0, 2] {
         let index = (system.cluster.leader().await + offset_from_leader) % 3;
-        stop(&mut system.cluster.nodes[index]).await;
+        stop_and_check_log(&mut system.cluster.nodes[index]).await;
         system.cluster.nodes[index].start_again();
         system.ready().await;
     }
     load.stop().await;
 
-    // The leader is the last one. It has nobody to hand over to, and reads wait for a quorum.
+    // Stop the leader last, when it cannot transfer leadership and its reads wait for a quorum.
     let leader = system.cluster.leader().await;
     for offset_from_leader in [1, 2, 0] {
-        stop(&mut system.cluster.nodes[(leader + offset_from_leader) % 3]).await;
+        stop_and_check_log(&mut system.cluster.nodes[(leader + offset_from_leader) % 3]).await;
     }
 }

@@ -21,10 +21,10 @@ fn any_file_matches(path: &Path, pattern: &str) -> bool {
     }
 }
 
-/// Random hexadecimal digits, 16 for each of `words`.
-fn random_hex(words: usize) -> String {
+/// Random hexadecimal digits, 16 for each 64-bit word.
+fn random_hex(word_count: usize) -> String {
     let random = std::hash::RandomState::new();
-    let words: Vec<_> = (0..words)
+    let words: Vec<_> = (0..word_count)
         .map(|word| format!("{:016x}", random.hash_one(word)))
         .collect();
     words.concat()
@@ -49,10 +49,10 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     let client = cluster.client_of([0]);
     let store = cluster.members[0].data_dir.join("store");
 
-    // All values share this long text, which makes a dictionary worthwhile.
-    let issuer = random_hex(300);
+    // A long text in all values makes a dictionary worthwhile.
+    let shared_text = random_hex(300);
     for number in 0..300 {
-        let password = format!("pw-{} {issuer}", random_hex(1));
+        let password = format!("pw-{} {shared_text}", random_hex(1));
         put(&client, format!("s/{number}"), password).await.unwrap();
     }
     eventually("a dictionary with passwords", || async {
@@ -67,7 +67,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     // member can receive.
     let mut revision = 0;
     for number in 0..200 {
-        revision = put(&client, format!("settings/{number}"), issuer.as_str())
+        revision = put(&client, format!("settings/{number}"), shared_text.as_str())
             .await
             .unwrap();
     }
@@ -76,6 +76,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     run_on_first_node(&cluster, "defrag").await;
     assert!(!any_file_matches(&store, PASSWORD_PATTERN));
 
+    // The second node joins now. It must receive the remaining keys, but no password.
     cluster.nodes[1].start_again();
     cluster.ready().await;
     assert_eq!(cluster.keys_on(1, "settings/").await.len(), 200);

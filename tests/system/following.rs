@@ -6,9 +6,8 @@ use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
 use kv_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_harness::{System, put_request};
 
-/// Number of writes, and those after which the leader is killed.
 const WRITES: usize = 60;
-const KILL_AFTER: [usize; 2] = [20, 40];
+const KILL_LEADER_AFTER_WRITES: [usize; 2] = [20, 40];
 /// Timeout for the next event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// TTL of the lease in seconds. Longer than an election takes in this test.
@@ -27,8 +26,11 @@ async fn watch_from(client: &Client, start_revision: i64) -> Watch {
 /// Receives events up to the last write, and returns their revisions and values.
 async fn collect_events(mut watch: Watch) -> Vec<(i64, String)> {
     let mut received = Vec::new();
-    let last = format!("{}", WRITES - 1);
-    while received.last().is_none_or(|(_, value)| *value != last) {
+    let last_value = format!("{}", WRITES - 1);
+    while received
+        .last()
+        .is_none_or(|(_, value)| *value != last_value)
+    {
         let item = tokio::time::timeout(EVENT_TIMEOUT, watch.next()).await;
         match item.expect("the watch is silent").unwrap().unwrap() {
             WatchItem::Events { events, .. } => received.extend(events.into_iter().map(|event| {
@@ -72,10 +74,10 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     let watcher = tokio::spawn(collect_events(watch));
     for value in 0..WRITES {
         write_with_retries(&client, value).await;
-        if KILL_AFTER.contains(&(value + 1)) {
+        if KILL_LEADER_AFTER_WRITES.contains(&(value + 1)) {
             let leader = system.cluster.leader().await;
             system.cluster.nodes[leader].kill();
-            // Repeating the write waits for a new leader before the old one returns.
+            // Repeat the write, to wait for a new leader before the old one is restarted.
             write_with_retries(&client, value).await;
             system.cluster.nodes[leader].start_again();
             system.ready().await;
@@ -94,6 +96,7 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
         .map(|(_, value)| value.parse().unwrap())
         .collect();
     assert!(values.is_sorted());
+    // A repeated write may have been applied more than once.
     values.dedup();
     assert_eq!(
         values,
@@ -102,13 +105,13 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     );
 
     assert!(!lease.is_lost());
-    let held = RangeRequest {
+    let request = RangeRequest {
         key: lock.key().clone(),
         ..Default::default()
     };
-    let held = client.range(held).await.unwrap();
+    let lock_key = client.range(request).await.unwrap();
     assert_eq!(
-        held.kvs[0].create_revision,
+        lock_key.kvs[0].create_revision,
         lock.revision(),
         "the lock was never lost"
     );

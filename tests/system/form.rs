@@ -1,7 +1,5 @@
 //! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves
 //! pictures of it for `scripts/screenshots`.
-//!
-//! `Browser::act` sends a WebDriver command to an element; the command `value` types text.
 
 mod faults;
 
@@ -13,17 +11,19 @@ use quorate_browser::Browser;
 use quorate_harness::{Outcome, System, eventually, put};
 use serde_json::json;
 
-/// Width and height of the screenshots.
-const SCREENSHOT_SIZE: (u32, u32) = (900, 784);
+const SCREENSHOT_WIDTH: u32 = 900;
+const SCREENSHOT_HEIGHT: u32 = 784;
+const NODE_COUNT: usize = 3;
+const WEB_APP_COUNT: usize = 2;
 const NAME_INPUT: &str = "//input[@id='name']";
 const READ_NAME_INPUT_JS: &str = "return document.getElementById('name').value";
 
 /// Starts three nodes, and opens the form once the balancer uses all its backends.
 async fn open_form() -> (System, Browser) {
-    let has_scripts = true;
-    let browser = Browser::open(SCREENSHOT_SIZE.0, has_scripts).await;
-    // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
-    let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
+    let is_javascript_enabled = true;
+    let browser = Browser::open(SCREENSHOT_WIDTH, is_javascript_enabled).await;
+    // The timeout is long, so that a busy machine does not take a backend out of the rotation.
+    let system = System::start_with_balancer_flags(NODE_COUNT, &["--check-timeout", "60s"]).await;
 
     let stats = quorate_harness::Browser::new(format!("http://{}", system.stats_address()));
     eventually("three nodes and two web apps", || async {
@@ -34,7 +34,11 @@ async fn open_form() -> (System, Browser) {
             .iter()
             .filter_map(|pool| pool["usable"].as_u64())
             .sum();
-        if usable == 5 { Ok(()) } else { Err(text) }
+        if usable == (NODE_COUNT + WEB_APP_COUNT) as u64 {
+            Ok(())
+        } else {
+            Err(text)
+        }
     })
     .await;
 
@@ -42,7 +46,15 @@ async fn open_form() -> (System, Browser) {
     (system, browser)
 }
 
-/// Waits for the confirmation of a name, and returns the host and the storage node in it.
+/// Types into the name field without submitting the form.
+async fn type_name(browser: &Browser, text: &str) {
+    // `value` is WebDriver's command for sending keys to an element.
+    browser
+        .act(NAME_INPUT, "value", json!({"text": text}))
+        .await;
+}
+
+/// Waits for the confirmation of a name, and returns the web app and the storage node in it.
 async fn wait_for_confirmation(browser: &Browser, name: &str) -> [String; 2] {
     browser
         .wait_for_text(&format!("{name} is registered"))
@@ -76,14 +88,15 @@ async fn names_go_through_every_host_and_node_and_are_found() {
         ["n1", "n2", "n3", "web1", "web2"]
     );
 
-    let shows_seconds = r"return /\d:\d\d:\d\d/.test(document.querySelector('td .at').textContent)";
-    assert_eq!(browser.run(shows_seconds).await, true);
+    let shows_seconds_js =
+        r"return /\d:\d\d:\d\d/.test(document.querySelector('td .at').textContent)";
+    assert_eq!(browser.run(shows_seconds_js).await, true);
 
     if let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) {
         browser
             .run("document.documentElement.style.overflow = 'hidden'")
             .await;
-        browser.resize(SCREENSHOT_SIZE.0, SCREENSHOT_SIZE.1).await;
+        browser.resize(SCREENSHOT_WIDTH, SCREENSHOT_HEIGHT).await;
         for (file, is_dark) in [("form-light.png", false), ("form-dark.png", true)] {
             browser.set_dark_mode(is_dark).await;
             browser.save_screenshot(&dir.join(file)).await;
@@ -111,9 +124,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     // The leader survives, so it may append the name to its log, and commit it after the outage.
     let leader = system.cluster.leader().await;
     let follower = (leader + 1) % 3;
-    browser
-        .act(NAME_INPUT, "value", json!({"text": "Ada Lovelace"}))
-        .await;
+    type_name(&browser, "Ada Lovelace").await;
 
     system.cluster.nodes[(leader + 2) % 3].kill();
     system.cluster.nodes[follower].kill();
@@ -132,9 +143,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     browser
         .wait_for_text("A majority of the storage nodes")
         .await;
-    browser
-        .act(NAME_INPUT, "value", json!({"text": "Grace"}))
-        .await;
+    type_name(&browser, "Grace").await;
     system.cluster.nodes[follower].start_again();
     browser.wait_for_element("//td[.='Ada Lovelace']").await;
     browser.type_keys(" Hopper").await;
@@ -171,6 +180,7 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
         browser.go(&format!("{}{path}", system.site())).await;
         browser.tab_to("Adam").await;
 
+        // Delete Ada and restore her. The table must follow, and the focus must stay on Adam.
         let request = DeleteRangeRequest {
             key: "names/by-name/ada".into(),
             prev_kv: true,
@@ -215,6 +225,7 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
         .await;
     browser.go(&system.site()).await;
 
+    // One letter with 60 combining accents.
     let name = format!("Z{}", "\u{301}\u{302}\u{303}\u{304}".repeat(15));
     browser.fill("Your name", &[("name", name.as_str())]).await;
     browser
@@ -226,8 +237,8 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
     assert!(!age.as_str().unwrap().contains("year"), "{age}");
 
     // The cell must clip the accents, so that they do not cover other rows.
-    let clip = "return getComputedStyle(document.querySelector('td.name')).clipPath";
-    assert_eq!(browser.run(clip).await, "inset(1px 0px)");
+    let clip_path_js = "return getComputedStyle(document.querySelector('td.name')).clipPath";
+    assert_eq!(browser.run(clip_path_js).await, "inset(1px 0px)");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,10 +8,11 @@ use quorate_harness::{
 };
 use serde_json::{Value, json};
 
-/// The command line, with an endpoint and a user.
+const ANONYMOUS: &str = "";
+
+/// Runs client commands against an endpoint, as a user.
 struct Cli<'a> {
     endpoint: &'a str,
-    /// Empty for an anonymous client.
     user: &'a str,
 }
 
@@ -21,9 +22,9 @@ impl<'a> Cli<'a> {
     }
 
     /// Runs a command that may fail.
-    fn output(&self, line: &str) -> Finished {
+    fn run_unchecked(&self, line: &str) -> Finished {
         let mut command = client_command(self.endpoint, line);
-        if !self.user.is_empty() {
+        if self.user != ANONYMOUS {
             command.args(["--user", &format!("{0}:password-of-{0}", self.user)]);
         }
         command.env("TZ", "UTC").run()
@@ -31,11 +32,11 @@ impl<'a> Cli<'a> {
 
     /// Runs a command that must succeed, and returns its standard output.
     fn run(&self, line: &str) -> String {
-        self.output(line).assert_success()
+        self.run_unchecked(line).assert_success()
     }
 
     fn run_expecting_error(&self, line: &str) -> String {
-        let output = self.output(line);
+        let output = self.run_unchecked(line);
         assert!(!output.status.success(), "{line}");
         String::from_utf8(output.stderr).unwrap()
     }
@@ -47,7 +48,7 @@ impl<'a> Cli<'a> {
     }
 
     /// Enables authentication. `ada` and `bob` may use the keys below `app/`.
-    fn add_users(&self) {
+    fn enable_auth_with_users(&self) {
         self.run("role add app");
         self.run("role grant-permission app readwrite app/ --prefix");
         for (user, role) in [("root", "root"), ("ada", "app"), ("bob", "app")] {
@@ -60,7 +61,8 @@ impl<'a> Cli<'a> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
-    let system = System::start(3).await;
+    let node_count = 3;
+    let system = System::start(node_count).await;
     let balancer = system.kv_address();
     let nodes = system.cluster.urls();
     let root = Cli::new(&balancer, "root");
@@ -73,7 +75,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         .collect();
     let file = dir.path().join("keys.json");
     fs::write(&file, json!({ "keys": keys }).to_string()).unwrap();
-    let anonymous = Cli::new(&balancer, "");
+    let anonymous = Cli::new(&balancer, ANONYMOUS);
     anonymous.run(&format!("import {} --yes", file.display()));
 
     // A deletion by an expired lease has the lease as its author.
@@ -88,10 +90,11 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     })
     .await;
 
-    anonymous.add_users();
+    anonymous.enable_auth_with_users();
     bob.run("put app/007 2");
     ada.run("del app/ --prefix");
 
+    // The history is newest first: the deletion by `ada`, and then the put by `bob`.
     let revisions = bob.history("app/ --prefix --since 1h --limit 2");
     assert_eq!(
         revisions[0]["author"],
@@ -116,6 +119,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
             .contains("permission denied")
     );
 
+    // A time can be used in place of a revision.
     assert_eq!(
         bob.run(&format!("get app/007 --at {time} --print-value-only")),
         "2\n"
@@ -144,12 +148,12 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     }
 
     let backup = dir.path().join("backup");
-    let restored = dir.path().join("n1");
+    let restored_dir = dir.path().join("n1");
     root.run(&format!("snapshot save {}", backup.display()));
     anonymous.run(&format!(
         "snapshot restore {} --data-dir {}",
         backup.display(),
-        restored.display()
+        restored_dir.display()
     ));
     let node = Launcher::new(1).in_dir(dir.path()).start().await;
     let url = node.endpoints();
@@ -160,7 +164,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         "compact {}",
         full_history[0]["time"].as_str().unwrap()
     ));
-    let notes = String::from_utf8(root.output("history app/ --since 1h").stderr).unwrap();
+    let notes = String::from_utf8(root.run_unchecked("history app/ --since 1h").stderr).unwrap();
     assert!(
         notes.contains("without --prefix") && notes.contains("is compacted"),
         "{notes}"
@@ -182,7 +186,8 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     );
 }
 
-/// The lines of an audit log, once it has one with this key.
+/// Waits until the audit log has a line for `key`, and returns all of its lines. Also checks that
+/// the log contains no password or value.
 async fn wait_for_audit_line(file: &Path, key: &str) -> Vec<Value> {
     eventually("a line of the audit log", || async {
         let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
@@ -224,7 +229,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     let url = node.endpoints();
     let root = Cli::new(&url, "root");
     let ada = Cli::new(&url, "ada");
-    Cli::new(&url, "").add_users();
+    Cli::new(&url, ANONYMOUS).enable_auth_with_users();
 
     // The put is revision 2 and the deletion revision 3. The successful read is not logged.
     ada.run("put app/a secret");
@@ -236,8 +241,8 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     ada.run_expecting_error("get other");
     ada.run_expecting_error("defrag");
     // Both logins fail. An unknown user name is not logged, because it may be a password.
-    Cli::new(&url, "").run_expecting_error("get app/a --user ada:secret");
-    Cli::new(&url, "").run_expecting_error("get app/a --user secret:x");
+    Cli::new(&url, ANONYMOUS).run_expecting_error("get app/a --user ada:secret");
+    Cli::new(&url, ANONYMOUS).run_expecting_error("get app/a --user secret:x");
     ada.run_expecting_error("compact 2");
     root.run_expecting_error("member remove 1");
     root.run("put last secret");
@@ -290,7 +295,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .start()
         .await;
     let url = node.endpoints();
-    Cli::new(&url, "").run("put app/large/1 secret");
+    Cli::new(&url, ANONYMOUS).run("put app/large/1 secret");
 
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
     let http = reqwest::Client::new();
@@ -304,7 +309,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         let is_counted = usage
             .addresses
             .first()
-            .is_some_and(|busy| busy.name == "192.0.2.7" && busy.reads_per_s > 0.0);
+            .is_some_and(|busiest| busiest.name == "192.0.2.7" && busiest.reads_per_s > 0.0);
         if is_counted {
             Ok(usage)
         } else {
@@ -315,7 +320,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
 
     assert_eq!(
         (&*usage.prefixes[0].name, &*usage.users[0].name),
-        ("app/large/", "")
+        ("app/large/", ANONYMOUS)
     );
     let largest: Vec<_> = usage
         .largest
@@ -324,7 +329,11 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .collect();
     // The key and its value have 17 bytes together.
     assert_eq!(largest, [("app/", 1, 17), ("app/large/", 1, 17)]);
-    assert!(Cli::new(&url, "").run("top --once").contains("app/large/"));
+    assert!(
+        Cli::new(&url, ANONYMOUS)
+            .run("top --once")
+            .contains("app/large/")
+    );
 
     eventually("a line for the read", || async {
         let lines = wait_for_audit_line(&file, "app/large/1").await;
@@ -346,14 +355,14 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
 async fn range_hint_for_two_arguments_is_shown_only_on_a_terminal() {
     let cluster = Launcher::new(1).start().await;
     let url = cluster.urls().remove(0);
-    let cli = Cli::new(&url, "");
+    let cli = Cli::new(&url, ANONYMOUS);
     cli.run("role add readers");
 
     for line in [
         "get alan turing",
         "role grant-permission readers read alan turing",
     ] {
-        assert_eq!(cli.output(line).stderr, b"");
+        assert_eq!(cli.run_unchecked(line).stderr, b"");
 
         // util-linux's `script` runs a command in a pseudoterminal.
         let command = format!("\"$PROGRAM\" {line} --endpoints {url} --command-timeout 60s");
@@ -375,10 +384,10 @@ async fn accidental_range_and_parsed_time_are_reported_on_stderr() {
     cluster.nodes[0].start_again();
     cluster.ready().await;
     let url = cluster.urls().remove(0);
-    let cli = Cli::new(&url, "");
+    let cli = Cli::new(&url, ANONYMOUS);
 
     let stdout_and_stderr = |line: &str| {
-        let output = cli.output(line);
+        let output = cli.run_unchecked(line);
         assert!(output.status.success(), "{line}: {output:?}");
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
     };

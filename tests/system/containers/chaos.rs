@@ -7,6 +7,9 @@ use quorate_harness::{Execute, quorate};
 
 use super::{ComposeProject, ComposeVersion, ROOT, docker, sorted_names};
 
+const EXIT_PASSED: i32 = 0;
+const EXIT_UNFINISHED: i32 = 2;
+
 /// Starts the Compose project in the root of the repository. `None` if the test must be skipped.
 fn start_project() -> Option<ComposeProject> {
     let subdirectory = "";
@@ -19,8 +22,7 @@ fn start_project() -> Option<ComposeProject> {
     )
 }
 
-/// Injects a fault once, and checks the exit code and the output. The code is 0 if the run has
-/// passed, and 2 if it could not finish.
+/// Injects a fault once, and checks the exit code and the output.
 fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expected_text: &str) {
     let out = tempfile::tempdir().unwrap();
     let compose = project.command(&[]);
@@ -74,18 +76,29 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     let names = sorted_names(&nodes);
     let containers = project.containers("kv-node");
 
-    assert_chaos_run(&project, "add-node", 0, "3 voters, then 5, then 3");
-    assert_chaos_run(&project, "remove-node", 0, "PASSED");
+    assert_chaos_run(
+        &project,
+        "add-node",
+        EXIT_PASSED,
+        "3 voters, then 5, then 3",
+    );
+    assert_chaos_run(&project, "remove-node", EXIT_PASSED, "PASSED");
 
+    // While a member is stopped, the run must refuse to add nodes.
     docker(&["kill", &containers[0]]);
     docker(&["wait", &containers[0]]);
-    assert_chaos_run(&project, "add-node", 2, "run `docker start ");
+    assert_chaos_run(&project, "add-node", EXIT_UNFINISHED, "run `docker start ");
     assert_eq!(project.containers("kv-node"), containers);
 
     // The run must still refuse: a new container would take over the data directory of the removed
     // one, instead of adding a member.
     docker(&["rm", &containers[0]]);
-    assert_chaos_run(&project, "add-node", 2, "is not among the running nodes");
+    assert_chaos_run(
+        &project,
+        "add-node",
+        EXIT_UNFINISHED,
+        "is not among the running nodes",
+    );
     project.wait_for_voter_names(&nodes, &names).await;
 }
 
@@ -99,15 +112,26 @@ async fn chaos_keeps_the_web_apps_and_never_passes_without_them() {
     let web_apps = project.containers("webapp");
 
     for fault in ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp"] {
-        assert_chaos_run(&project, fault, 0, "PASSED");
+        assert_chaos_run(&project, fault, EXIT_PASSED, "PASSED");
     }
     for fault in ["kill-balancer", "restart-balancer"] {
-        assert_chaos_run(&project, fault, 0, "site closed for ");
+        assert_chaos_run(&project, fault, EXIT_PASSED, "site closed for ");
     }
     assert_eq!(project.containers("webapp"), web_apps);
 
+    // Without web apps or without the balancer, a run must not pass.
     docker(&["rm", "-f", &web_apps[0], &web_apps[1]]);
-    assert_chaos_run(&project, "kill-leader", 2, "no webapp is running");
+    assert_chaos_run(
+        &project,
+        "kill-leader",
+        EXIT_UNFINISHED,
+        "no webapp is running",
+    );
     docker(&["stop", &project.containers("loadbalancer")[0]]);
-    assert_chaos_run(&project, "kill-leader", 2, "run `docker start ");
+    assert_chaos_run(
+        &project,
+        "kill-leader",
+        EXIT_UNFINISHED,
+        "run `docker start ",
+    );
 }

@@ -69,6 +69,7 @@ fn run_shell(dir: &Path, line: &str) -> String {
 #[test]
 fn an_edit_keeps_the_dependencies_and_old_sources_replace_the_skeleton() {
     let dir = tempfile::tempdir().unwrap();
+    // `layer` stands for the cached Docker layer, in which the skeleton is built.
     let [sources, layer] = ["sources", "layer"].map(|name| dir.path().join(name));
     let script = (
         "deploy/docker/build",
@@ -112,7 +113,8 @@ fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
         .run()
         .assert_success();
 
-    let tree = |root: &Path| {
+    // The path of the workspace is replaced with `.`, so that the two trees can be compared.
+    let dependency_tree = |root: &Path| {
         let root = root.canonicalize().unwrap();
         let tree = run_shell(
             &root,
@@ -120,7 +122,10 @@ fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
         );
         tree.replace(&format!("({}", root.display()), "(.")
     };
-    assert_eq!(tree(dir.path()), tree(Path::new(ROOT)));
+    assert_eq!(
+        dependency_tree(dir.path()),
+        dependency_tree(Path::new(ROOT))
+    );
 }
 
 /// Runs scripts/image as on macOS, with a Docker that only prints its arguments.

@@ -21,34 +21,34 @@ sleep() { :; }
 /// README's commands that start and scale a cluster.
 struct ReadmeExample {
     exports: &'static str,
-    start: &'static str,
-    status: &'static str,
-    /// The output of `status`, in which `…` stands for any text.
-    output: &'static str,
+    start_command: &'static str,
+    status_command: &'static str,
+    /// The output of `status_command`, in which `…` stands for any text.
+    expected_output: &'static str,
 }
 
 impl ReadmeExample {
     fn read(compose: ComposeVersion) -> ReadmeExample {
-        let mut blocks = README.split("```").skip(1).step_by(2);
-        let block = blocks
+        let mut code_blocks = README.split("```").skip(1).step_by(2);
+        let block = code_blocks
             .find(|block| block.contains("docker compose up"))
             .unwrap();
         let lines: Vec<&str> = block.lines().skip(1).collect();
-        let [exports, start, status, output, legacy] = lines[..] else {
+        let [exports, start, status, output, legacy_commands] = lines[..] else {
             panic!("README's commands for Compose have changed: {lines:?}");
         };
 
         let (start, status) = if compose == ComposeVersion::Legacy {
-            let commands = legacy.strip_prefix("# With 1.29: ").unwrap();
+            let commands = legacy_commands.strip_prefix("# With 1.29: ").unwrap();
             commands.rsplit_once(" && ").unwrap()
         } else {
             (start, status)
         };
         ReadmeExample {
             exports,
-            start,
-            status,
-            output: output.strip_prefix("# → ").unwrap(),
+            start_command: start,
+            status_command: status,
+            expected_output: output.strip_prefix("# → ").unwrap(),
         }
     }
 
@@ -80,13 +80,13 @@ impl ReadmeExample {
 /// Runs README's commands for this version of Compose, and waits for the output that it shows.
 pub(super) async fn start_five_nodes(project: &ComposeProject, compose: ComposeVersion) {
     let example = ReadmeExample::read(compose);
-    example.run(project, example.start).assert_success();
+    example.run(project, example.start_command).assert_success();
     project.wait_for_voters(&project.nodes()).await;
 
-    eventually(example.output, || async {
-        let status = example.run(project, example.status).into_result()?;
+    eventually(example.expected_output, || async {
+        let status = example.run(project, example.status_command).into_result()?;
         if example
-            .output
+            .expected_output
             .split('…')
             .all(|part| status.contains(part.trim()))
         {

@@ -3,9 +3,9 @@
 //!
 //! `QUORATE_COMPOSE_SEED` repeats the commands of a run.
 //!
-//! The names are those that visitors register in the web app. A false alarm is a problem (a
-//! *finding*) in `quorate status` that says that a member has lost its data. *Reaping* is the
-//! automatic removal of members that have failed for `reap_after`.
+//! The names are those that visitors register in the web app. A false alarm is a report by `quorate
+//! status` that a member has lost its data. *Reaping* is the automatic removal of members that have
+//! been unreachable for `reap_after`.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ fn run_compose(project: &ComposeProject, line: &str) {
     project.compose(&line.split(' ').collect::<Vec<_>>());
 }
 
-/// Interrupts the system or not, and starts it with any number of nodes. Returns that number.
+/// Restarts or scales the system to a random number of nodes, and returns that number.
 fn restart_or_scale_randomly(project: &ComposeProject, rng: &mut StdRng) -> usize {
     let interruption = INTERRUPTIONS[rng.random_range(0..INTERRUPTIONS.len())];
     for command in interruption {
@@ -58,8 +58,8 @@ fn restart_or_scale_randomly(project: &ComposeProject, rng: &mut StdRng) -> usiz
     count
 }
 
-/// Checks the members and the findings. All nodes must be healthy, which means that they have
-/// announced their names.
+/// Checks that member names are unique and that there is no false alarm. All nodes must already be
+/// healthy, because only then have they all published their names in the member list.
 async fn check_members(project: &ComposeProject) {
     let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
     let client = Client::new(Config::new(endpoints.clone())).unwrap();
@@ -83,7 +83,8 @@ async fn check_members(project: &ComposeProject) {
         "a name is listed twice: {list:?}"
     );
 
-    // A finding from the time before the announcements lasts until the next probe of its link.
+    // A problem that was detected before the nodes published their names is reported until the
+    // peer is probed again.
     eventually("no member is said to have lost its data", || async {
         let mut status = quorate();
         status.args(["status", "-w", "json", "--endpoints", &endpoints[0]]);

@@ -13,6 +13,7 @@ use super::TestEnvironment;
 const CURRENT_REVISION: i64 = 0;
 const NO_NEW_FLAGS: &str = "";
 const ONE_NODE: usize = 1;
+const GROUP_AND_OTHER_PERMISSIONS: u32 = 0o077;
 
 fn list_timelines(env: &TestEnvironment, url: &str) -> Vec<Value> {
     let listed: Value =
@@ -43,8 +44,9 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     let target_revision = site.write_keys("app/b", 5).await;
     let expected_keys = site.keys_at(target_revision).await;
     let history = site.run("history app/ --prefix -w json");
-    let time = serde_json::from_str::<Value>(&history).unwrap()["revisions"][0]["time"].clone();
-    let time = time.as_str().unwrap();
+    let target_time =
+        serde_json::from_str::<Value>(&history).unwrap()["revisions"][0]["time"].clone();
+    let target_time = target_time.as_str().unwrap();
 
     // After the compaction, only the archive has the deleted keys.
     site.run("del app/ --prefix");
@@ -53,7 +55,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.wait_until_archived(last_revision).await;
     site.run(&format!("compact {last_revision}"));
     site.run(&format!(
-        "revert app/b --prefix --to {time} --from {url} --identity {identity} --yes"
+        "revert app/b --prefix --to {target_time} --from {url} --identity {identity} --yes"
     ));
     // The five keys below `app/b` are back, beside `held` and `other0`.
     assert_eq!(site.keys_at(CURRENT_REVISION).await.len(), 5 + 2);
@@ -78,8 +80,8 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     let mut other = env.prepare_site("other", ONE_NODE);
     other.start(NO_NEW_FLAGS).await;
     // The unrelated cluster is first behind the archive's last revision, and then ahead of it.
-    for (keys, message) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
-        other.write_keys("other", keys).await;
+    for (key_count, message) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
+        other.write_keys("other", key_count).await;
         let verify = format!("archive verify {url} --against-cluster --identity {identity}");
         env.assert_fails(
             &other.with_endpoints(&verify),
@@ -102,7 +104,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
 
     // Restore every member to the time before the deletion.
     site.destroy();
-    let restore = format!("snapshot restore {url} --to {time} --data-dir");
+    let restore = format!("snapshot restore {url} --to {target_time} --data-dir");
     env.assert_fails(
         &format!("{restore} {}", env.path("n1")),
         &["encrypted", "--identity"],
@@ -126,6 +128,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.wait_until_archived(site.write_keys("later", 1).await)
         .await;
     let listed = list_timelines(&env, &url);
+    // For each timeline: whether it is the default, and its last revision.
     let ends: Vec<_> = listed
         .iter()
         .map(|timeline| {
@@ -250,11 +253,11 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
             .unwrap()
             .permissions()
             .mode()
-            & 0o077,
+            & GROUP_AND_OTHER_PERMISSIONS,
         0
     );
 
-    let files = |dir: &str| {
+    let sorted_files = |dir: &str| {
         let entries = fs::read_dir(env.path(dir)).unwrap();
         let mut files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
         files.sort();
@@ -262,8 +265,12 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
     };
     let restore = format!("snapshot restore {url} --data-dir {}", env.path("restored"));
     // The segment before the last one has revision 3.
-    let segment = files("archive/0001/log").into_iter().rev().nth(1).unwrap();
-    let backup = files("archive/0001/backup").remove(0);
+    let segment = sorted_files("archive/0001/log")
+        .into_iter()
+        .rev()
+        .nth(1)
+        .unwrap();
+    let backup = sorted_files("archive/0001/backup").remove(0);
 
     for (file, hint) in [
         (&segment, "the last point that can be reached is revision 2"),
@@ -273,12 +280,12 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
         let name = file.file_name().unwrap().to_str().unwrap();
         let mut altered = bytes.clone();
         altered[bytes.len() / 2] ^= 1;
-        for (corrupt, reason) in [
+        for (damaged_contents, reason) in [
             (Some(&altered[..]), "is altered"),
             (Some(&bytes[..bytes.len() - 1]), "is truncated"),
             (None, "is missing"),
         ] {
-            match corrupt {
+            match damaged_contents {
                 Some(contents) => fs::write(file, contents).unwrap(),
                 None => fs::remove_file(file).unwrap(),
             }
@@ -287,7 +294,7 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
             env.assert_fails(&format!("archive verify {url}"), &[name, reason]);
             // The failed restore leaves only a marker file, which keeps a node from starting there.
             let marker = PathBuf::from(env.path("restored/restore.quorate.part"));
-            assert_eq!(files("restored"), [marker]);
+            assert_eq!(sorted_files("restored"), [marker]);
         }
         fs::write(file, bytes).unwrap();
     }
@@ -300,10 +307,10 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
 async fn rotated_encryption_key_restores_the_latest_revision() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let (_, old) = env.generate_key_pair("old");
-    let (identity, new) = env.generate_key_pair("new");
+    let (_, old_public_key) = env.generate_key_pair("old");
+    let (identity, new_public_key) = env.generate_key_pair("new");
     let mut site = env.prepare_site("n", ONE_NODE);
-    site.start(&format!("--archive={url} --encrypt-to={old}"))
+    site.start(&format!("--archive={url} --encrypt-to={old_public_key}"))
         .await;
     site.wait_until_archived(site.write_keys("a", 1).await)
         .await;
@@ -311,7 +318,7 @@ async fn rotated_encryption_key_restores_the_latest_revision() {
     site.kill();
     // Remove the `--encrypt-to` flag with the old key.
     site.cluster.nodes[0].program().arguments.pop();
-    site.start(&format!("--encrypt-to={new}")).await;
+    site.start(&format!("--encrypt-to={new_public_key}")).await;
     site.wait_until_archived(site.write_keys("b", 1).await)
         .await;
     let expected_keys = site.keys_at(CURRENT_REVISION).await;
@@ -359,7 +366,7 @@ async fn backups_support_urls_and_encryption() {
             .unwrap()
             .permissions()
             .mode()
-            & 0o077,
+            & GROUP_AND_OTHER_PERMISSIONS,
         0
     );
 
@@ -375,7 +382,7 @@ async fn backups_support_urls_and_encryption() {
         env.path("scheduled")
     ))
     .await;
-    let scheduled = eventually("a scheduled backup", || async {
+    let scheduled_backup = eventually("a scheduled backup", || async {
         let files = fs::read_dir(env.path("scheduled")).map_err(|error| error.to_string())?;
         let mut files = files.map(|entry| entry.unwrap().path());
         let found = files.find(|file| file.extension().is_some_and(|extension| extension == "age"));
@@ -385,8 +392,8 @@ async fn backups_support_urls_and_encryption() {
     site.destroy();
 
     // Every value that `write_keys` writes begins with this text.
-    assert!(!String::from_utf8_lossy(&scheduled).contains("the value of"));
-    fs::write(env.path("copy"), scheduled).unwrap();
+    assert!(!String::from_utf8_lossy(&scheduled_backup).contains("the value of"));
+    fs::write(env.path("copy"), scheduled_backup).unwrap();
     let restore = format!(
         "snapshot restore {} --data-dir {}",
         env.path("copy"),
@@ -414,6 +421,7 @@ async fn an_archive_of_the_first_format_is_restored() {
     ));
     site.start(NO_NEW_FLAGS).await;
 
+    // These keys, accounts, lease and history were in the cluster that wrote the archive.
     assert_eq!(site.run("get --prefix app/"), "app/held\n3\napp/kept\n2\n");
     assert_eq!(
         (site.run("user list"), site.run("role list")),

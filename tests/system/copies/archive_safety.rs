@@ -57,7 +57,8 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     site.cluster.wipe(0);
     env.break_archive();
     site.start(NO_FLAGS).await;
-    site.wait_for_warning("until it can read its archive").await;
+    site.wait_for_status_problem("until it can read its archive")
+        .await;
     env.repair_archive();
     site.cluster.nodes[0]
         .until_logged("its archive has data")
@@ -85,7 +86,8 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
     env.break_archive();
     site.start(&format!("--archive={}", env.url("archive")))
         .await;
-    site.wait_for_warning("until it can read its archive").await;
+    site.wait_for_status_problem("until it can read its archive")
+        .await;
 
     let write = site.with_endpoints("put a 1 --command-timeout 2s");
     eventually("a refusal that names the cause", || async {
@@ -112,16 +114,17 @@ async fn a_compacted_rollback_begins_a_new_timeline() {
     site.start(&format!("--archive={url}")).await;
     site.wait_until_archived(site.write_keys("shared/", 1).await)
         .await;
-    site.copy_disk(&env.path("older")).await;
+    site.copy_data_dir_to(&env.path("older")).await;
     let last_revision = site.write_keys("lost/", 3).await;
     site.wait_until_archived(last_revision).await;
 
-    site.restore_disk(&env.path("older")).await;
-    site.start_with("--archive=none").await;
+    site.replace_data_dir_with(&env.path("older")).await;
+    site.start_with_archive_flags("--archive=none").await;
     write_past_and_compact(&site, last_revision).await;
     // After a crash, replaying the log could bring the compacted revisions back.
     site.stop().await;
-    site.start_with(&format!("--archive={url}")).await;
+    site.start_with_archive_flags(&format!("--archive={url}"))
+        .await;
     site.wait_until_archived(site.write_keys("new/", 1).await)
         .await;
 
@@ -137,11 +140,11 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
 
     env.break_archive();
     site.start(NO_FLAGS).await;
-    let overwritten = site.write_keys("hot/", 3).await;
+    let overwritten_revision = site.write_keys("hot/", 3).await;
     let last_revision = site.write_keys("hot/", 3).await;
     site.run(&format!("compact {last_revision}"));
     env.assert_fails(
-        &site.with_endpoints(&format!("get hot/0 --rev {overwritten}")),
+        &site.with_endpoints(&format!("get hot/0 --rev {overwritten_revision}")),
         &["compacted"],
     );
 
@@ -166,7 +169,10 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
 
     // The archive has even the revision that was compacted during the outage.
     site.destroy();
-    env.run(&format!("{} --to {overwritten}", site.restore_command()));
+    env.run(&format!(
+        "{} --to {overwritten_revision}",
+        site.restore_command()
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@ use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quora
 use super::{Site, TestEnvironment};
 
 const NODES_PER_SITE: usize = 1;
+const NO_FLAGS: &str = "";
 
 impl Site<'_> {
     pub(super) async fn stop(&mut self) {
@@ -21,13 +22,13 @@ impl Site<'_> {
     }
 
     /// Kills the nodes, and starts them with other flags for the archive.
-    pub(super) async fn restart_with(&mut self, flags: &str) {
+    pub(super) async fn restart_with_archive_flags(&mut self, flags: &str) {
         self.kill();
-        self.start_with(flags).await;
+        self.start_with_archive_flags(flags).await;
     }
 
     /// Like `start`, but first removes `--archive` and `--encrypt-to` from the earlier flags.
-    pub(super) async fn start_with(&mut self, flags: &str) {
+    pub(super) async fn start_with_archive_flags(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
             node.program().arguments.retain(|flag| {
                 !flag.starts_with("--archive=") && !flag.starts_with("--encrypt-to=")
@@ -37,25 +38,26 @@ impl Site<'_> {
     }
 
     /// Copies the disk of a single node, and starts it again.
-    pub(super) async fn copy_disk(&mut self, to: &str) {
+    pub(super) async fn copy_data_dir_to(&mut self, to: &str) {
         self.stop().await;
         let mut copy = std::process::Command::new("cp");
         copy.arg("-a")
             .arg(&self.cluster.members[0].data_dir)
             .arg(to);
         assert!(copy.status().unwrap().success());
-        self.start("").await;
+        self.start(NO_FLAGS).await;
     }
 
-    /// Stops a single node, and replaces its data directory with a copy from `copy_disk`.
-    pub(super) async fn restore_disk(&mut self, from: &str) {
+    /// Stops a single node, and replaces its data directory with a copy from `copy_data_dir_to`.
+    pub(super) async fn replace_data_dir_with(&mut self, from: &str) {
         self.stop().await;
         let dir = &self.cluster.members[0].data_dir;
         std::fs::remove_dir_all(dir).unwrap();
         std::fs::rename(from, dir).unwrap();
     }
 
-    pub(super) async fn wait_for_warning(&self, text: &str) {
+    /// Waits until the cluster's status lists a problem that contains `text`.
+    pub(super) async fn wait_for_status_problem(&self, text: &str) {
         eventually(text, || async {
             let (cluster, _) = self
                 .client
@@ -104,16 +106,20 @@ async fn clean_stop_completes_the_archive_and_wiped_cluster_cannot_overwrite_it(
     east.stop().await;
     env.assert_restores_to(&url, last_revision);
 
+    // The wiped cluster is first behind the archive, and then ahead of it with other data.
     east.cluster.wipe(0);
-    east.start_with("").await;
+    east.start_with_archive_flags(NO_FLAGS).await;
     let verify = east.with_endpoints(&format!("archive verify {url} --against-cluster"));
     env.assert_fails(&verify, &["restore it from this archive"]);
     let higher_revision = east.write_keys("heartbeat/", 60).await;
     env.assert_fails(&verify, &["keep this archive"]);
 
+    // With `--archive` set again, the cluster accepts writes but leaves the archive unchanged.
     east.run(&format!("compact {higher_revision}"));
-    east.restart_with(&format!("--archive={url}")).await;
-    east.wait_for_warning("belongs to another cluster").await;
+    east.restart_with_archive_flags(&format!("--archive={url}"))
+        .await;
+    east.wait_for_status_problem("belongs to another cluster")
+        .await;
     east.write_keys("served/", 1).await;
     env.assert_restores_to(&url, last_revision);
 }
@@ -138,35 +144,35 @@ async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk(
         let env = TestEnvironment::without_s3();
         let mut east = env.prepare_site("east", NODES_PER_SITE);
         let mut west = env.prepare_site("west", NODES_PER_SITE);
-        east.start("").await;
+        east.start(NO_FLAGS).await;
         west.start(&format!("--standby-of={}", east.endpoints()))
             .await;
         west.wait_for_standby_state("following", east.write_keys("shared/", 1).await)
             .await;
 
         // The standby copies the revisions 3 and 4, which the primary then loses and reuses.
-        east.copy_disk(&env.path("copy")).await;
+        east.copy_data_dir_to(&env.path("copy")).await;
         let last_revision = east.write_keys("lost/", 2).await;
         west.wait_for_standby_state("following", last_revision)
             .await;
         let expected_keys = west.keys_at(last_revision).await;
         west.kill();
 
-        east.restore_disk(&env.path("copy")).await;
-        east.start("").await;
+        east.replace_data_dir_with(&env.path("copy")).await;
+        east.start(NO_FLAGS).await;
         for key in keys.chars() {
             east.run(&format!("put {key} 1"));
         }
         if connects_before_compaction {
-            west.start("").await;
-            west.wait_for_warning("another history").await;
+            west.start(NO_FLAGS).await;
+            west.wait_for_status_problem("another history").await;
             west.kill();
         }
 
         // This is the current revision: the disk was copied at revision 2, and each put adds one.
         east.run(&format!("compact {}", 2 + keys.len()));
-        west.start("").await;
-        west.wait_for_warning("another history").await;
+        west.start(NO_FLAGS).await;
+        west.wait_for_status_problem("another history").await;
         west.wait_for_status("the same revision", |copies| {
             copies
                 .standby
@@ -186,14 +192,15 @@ async fn disk_rollback_branches_the_timeline_at_the_copied_revision() {
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(east.write_keys("shared/", 1).await)
         .await;
-    east.copy_disk(&env.path("copy")).await;
+    east.copy_data_dir_to(&env.path("copy")).await;
     east.wait_until_archived(east.write_keys("lost/", 3).await)
         .await;
 
-    east.restore_disk(&env.path("copy")).await;
-    east.start_with("").await;
+    east.replace_data_dir_with(&env.path("copy")).await;
+    east.start_with_archive_flags(NO_FLAGS).await;
     let last_revision = east.write_keys("new/", 6).await;
-    east.restart_with(&format!("--archive={url}")).await;
+    east.restart_with_archive_flags(&format!("--archive={url}"))
+        .await;
     east.wait_until_archived(last_revision).await;
 
     let list = env.run(&format!("archive list {url}"));
@@ -224,7 +231,7 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
     practice.run("put db practice");
     practice.wait_until_archived(3).await;
 
-    east.wait_for_warning("Another lineage has continued in the archive, in timeline 2")
+    east.wait_for_status_problem("Another lineage has continued in the archive, in timeline 2")
         .await;
     env.assert_fails(
         &format!("snapshot restore {url} --data-dir {}", env.path("new")),
@@ -264,15 +271,17 @@ async fn stale_archive_is_reported_as_behind() {
         .await;
 
     let verify = east.with_endpoints(&format!("archive verify {url} --against-cluster --max-lag"));
-    let verify = |max_lag: &str| verify.replace("--max-lag", &format!("--max-lag {max_lag}"));
+    let verify_with_max_lag =
+        |max_lag: &str| verify.replace("--max-lag", &format!("--max-lag {max_lag}"));
     // The newest point of an idle cluster may have any age.
-    env.run(&verify("1ms"));
+    env.run(&verify_with_max_lag("1ms"));
 
-    east.restart_with("").await;
+    // The cluster stops archiving, so the archive falls behind.
+    east.restart_with_archive_flags(NO_FLAGS).await;
     let last_revision = east.write_keys("later/", 20).await;
-    env.run(&verify("1h"));
-    let behind = ["the archive is behind", "ends at revision 2,"];
-    env.assert_fails(&verify("1ms"), &behind);
+    env.run(&verify_with_max_lag("1h"));
+    let behind_messages = ["the archive is behind", "ends at revision 2,"];
+    env.assert_fails(&verify_with_max_lag("1ms"), &behind_messages);
 
     let now = kv_process::time::utc(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     env.assert_fails(
@@ -293,12 +302,13 @@ async fn stale_archive_is_reported_as_behind() {
     east.run(&format!("compact {last_revision}"));
     east.run("put newest 1");
     east.run(&format!("compact {}", last_revision + 1));
-    env.assert_fails(&verify("2s"), &behind);
+    env.assert_fails(&verify_with_max_lag("2s"), &behind_messages);
 
-    east.restart_with(&format!("--archive={url}")).await;
+    east.restart_with_archive_flags(&format!("--archive={url}"))
+        .await;
     east.wait_until_archived(last_revision + 1).await;
     east.write_keys("busy/", 1).await;
-    env.run(&verify("1h"));
+    env.run(&verify_with_max_lag("1h"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -311,33 +321,34 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
         .await;
     east.destroy();
 
-    let restore = |dir: &str| format!("snapshot restore {url} --data-dir {}", env.path(dir));
+    let restore_into = |dir: &str| format!("snapshot restore {url} --data-dir {}", env.path(dir));
     let verify = format!("archive verify {url}");
     let data_dir = east.cluster.members[0].data_dir.display();
     env.run(&format!("snapshot restore {url} --data-dir {data_dir}"));
-    east.start("").await;
+    east.start(NO_FLAGS).await;
     east.wait_until_archived(east.write_keys("later/", 1).await)
         .await;
     east.kill();
 
+    // The restored cluster has written timeline 2. Each step below deletes more of the archive.
     std::fs::remove_dir_all(env.path("archive/0002/backup")).unwrap();
     let no_backup = "timeline 2 follows timeline 1, but has no full backup yet";
     env.assert_fails(&verify, &[no_backup]);
-    env.assert_warns(&restore("without-backup"), no_backup);
+    env.assert_warns(&restore_into("without-backup"), no_backup);
     env.run(&format!("{verify} --timeline 1"));
 
     std::fs::remove_dir_all(env.path("archive/0002")).unwrap();
     // The fence of a forced promotion. Messages show cluster ID 10 in hexadecimal, as `a`.
-    let forced = r#"{"forced":{"cluster_id":10,"revision":1000000000000}}"#;
-    std::fs::write(env.path("archive/0001/successor"), forced).unwrap();
-    for line in [&verify, &restore("replaced")] {
+    let fence = r#"{"forced":{"cluster_id":10,"revision":1000000000000}}"#;
+    std::fs::write(env.path("archive/0001/successor"), fence).unwrap();
+    for line in [&verify, &restore_into("replaced")] {
         env.assert_warns(line, "cluster a was promoted by force");
     }
 
     std::fs::remove_dir_all(env.path("archive/0001/log")).unwrap();
     let missing_segments = "the newest segments of timeline 1 are missing";
     env.assert_fails(&verify, &[missing_segments]);
-    env.assert_warns(&restore("without-segments"), missing_segments);
+    env.assert_warns(&restore_into("without-segments"), missing_segments);
     env.assert_warns(&format!("archive list {url}"), missing_segments);
 }
 
@@ -372,19 +383,22 @@ async fn missing_archive_flags_are_reported_until_set_to_none() {
             .any(|path| path.extension().is_some_and(|extension| extension == "db"))
     };
 
-    east.restart_with("").await;
-    east.wait_for_warning("its leader lacks --archive").await;
-    east.restart_with(&format!("--archive={url}")).await;
-    east.wait_for_warning("its leader lacks --encrypt-to").await;
+    east.restart_with_archive_flags(NO_FLAGS).await;
+    east.wait_for_status_problem("its leader lacks --archive")
+        .await;
+    east.restart_with_archive_flags(&format!("--archive={url}"))
+        .await;
+    east.wait_for_status_problem("its leader lacks --encrypt-to")
+        .await;
     assert!(!has_plain_backup());
 
-    east.restart_with(&format!("--archive={url} --encrypt-to=none"))
+    east.restart_with_archive_flags(&format!("--archive={url} --encrypt-to=none"))
         .await;
     eventually("a plain backup", || async {
         has_plain_backup().then_some(()).ok_or(String::new())
     })
     .await;
-    east.restart_with("--archive=none").await;
+    east.restart_with_archive_flags("--archive=none").await;
     // `history` is the ID of the cluster's lineage, which it keeps without an archive.
     east.wait_for_status("no archive", |copies| {
         copies.archive.is_none() && copies.history.is_some()
@@ -416,8 +430,10 @@ async fn lost_segment_triggers_a_full_backup_and_unreadable_fence_is_an_error() 
     env.assert_restores_to(&url, last_revision);
     env.assert_fails(&format!("archive verify {url} --all"), &["is missing"]);
 
+    // A truncated fence must be reported, not ignored.
     std::fs::write(env.path("archive/0001/successor"), "{\"forc").unwrap();
-    east.wait_for_warning("0001/successor cannot be read").await;
+    east.wait_for_status_problem("0001/successor cannot be read")
+        .await;
     env.assert_fails(
         &format!("archive verify {url}"),
         &["0001/successor cannot be read"],
@@ -427,14 +443,15 @@ async fn lost_segment_triggers_a_full_backup_and_unreadable_fence_is_an_error() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
     const KEY_BYTES: usize = 8_000;
+    const TOTAL_KEY_BYTES: usize = 34 << 20;
+    const PUTS_PER_TXN: usize = 128;
     let env = TestEnvironment::without_s3();
     let mut east = env.prepare_site("east", NODES_PER_SITE);
     let mut west = env.prepare_site("west", NODES_PER_SITE);
-    east.start("").await;
+    east.start(NO_FLAGS).await;
 
-    // About 34 MiB of keys, in transactions of 128.
-    for batch in 0..(34 << 20) / KEY_BYTES / 128 {
-        let puts = (0..128).map(|number| {
+    for batch in 0..TOTAL_KEY_BYTES / KEY_BYTES / PUTS_PER_TXN {
+        let puts = (0..PUTS_PER_TXN).map(|number| {
             let key = format!("{:x<KEY_BYTES$}", format!("big/{batch}/{number}/"));
             RequestOp {
                 request: Some(Request::RequestPut(put_request(key, ""))),
@@ -465,13 +482,13 @@ async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
         west.keys_at(last_revision).await,
         east.keys_at(last_revision).await
     );
-    let hash = |site: &Site<'_>| {
+    let kv_hash = |site: &Site<'_>| {
         site.run(&format!("endpoint hashkv --rev {last_revision}"))
             .split(", ")
             .nth(1)
             .map(str::to_owned)
     };
-    assert_eq!(hash(&west).unwrap(), hash(&east).unwrap());
+    assert_eq!(kv_hash(&west).unwrap(), kv_hash(&east).unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -479,7 +496,7 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     let env = TestEnvironment::without_s3();
     let mut east = env.prepare_site("east", NODES_PER_SITE);
     let mut west = env.prepare_site("west", NODES_PER_SITE);
-    east.start("").await;
+    east.start(NO_FLAGS).await;
     let last_revision = east.write_keys("real/", 20).await;
     let expected_keys = east.keys_at(last_revision).await;
     west.start(&format!("--standby-of={}", east.cluster.urls().join(",")))
@@ -491,12 +508,12 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     // alone, the standby would seem merely to have fallen behind.
     west.kill();
     east.destroy();
-    east.start("").await;
+    east.start(NO_FLAGS).await;
     let higher_revision = east.write_keys("heartbeat/", 60).await;
     east.run(&format!("compact {higher_revision}"));
 
-    west.start("").await;
-    west.wait_for_warning("the source has another history")
+    west.start(NO_FLAGS).await;
+    west.wait_for_status_problem("the source has another history")
         .await;
     let promoted = env.run_unchecked(&west.with_endpoints("standby promote --force --yes"));
     assert!(

@@ -21,15 +21,15 @@ use quorate_harness::{Cluster, Execute, Finished, Launcher, eventually, put_even
 use quorate_needs::Need;
 use tempfile::TempDir;
 
-/// The program of MinIO. Without it, the test counts as skipped, and should return.
+/// The path of the MinIO binary. `None` if it is not installed, in which case the test is skipped.
 pub(crate) fn minio_binary() -> Option<&'static str> {
-    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
     // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
     let need = Need {
         what: "MinIO",
         cure: "install micromamba, and run scripts/s3-server",
     };
-    need.is_met(Path::new(program).exists()).then_some(program)
+    need.is_met(Path::new(path).exists()).then_some(path)
 }
 
 /// The temporary directory and optional S3 server that the clusters of a test share.
@@ -79,7 +79,7 @@ impl TestEnvironment {
         self.s3.as_ref().unwrap().set_paused(is_paused).unwrap();
     }
 
-    /// The file of a new private key, and its public key.
+    /// Writes a new private key to a file. Returns the path of that file, and the public key.
     #[expect(deprecated, reason = "age-keygen makes such keys by default")]
     fn generate_key_pair(&self, name: &str) -> (String, String) {
         let identity = age::x25519::Identity::generate();
@@ -106,22 +106,22 @@ impl TestEnvironment {
     }
 
     #[track_caller]
-    fn assert_fails(&self, line: &str, words: &[&str]) {
+    fn assert_fails(&self, line: &str, expected_texts: &[&str]) {
         let output = self.run_unchecked(line);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            !output.status.success() && words.iter().all(|words| stderr.contains(words)),
-            "{line}: {words:?} in {stderr}"
+            !output.status.success() && expected_texts.iter().all(|text| stderr.contains(text)),
+            "{line}: {expected_texts:?} in {stderr}"
         );
     }
 
     #[track_caller]
-    fn assert_warns(&self, line: &str, words: &str) {
+    fn assert_warns(&self, line: &str, expected_text: &str) {
         let output = self.run_unchecked(line);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            output.status.success() && stderr.contains(words),
-            "{line}: {words:?} in {stderr}"
+            output.status.success() && stderr.contains(expected_text),
+            "{line}: {expected_text:?} in {stderr}"
         );
     }
 
@@ -140,7 +140,7 @@ impl TestEnvironment {
             .named(name)
             .in_dir(self.dir.path())
             .environment(variables)
-            // Commands that meet an election fail, and a busy machine must not cause one.
+            // Commands fail during an election, so a busy machine must not cause one.
             .flags(["--election-timeout=3000"])
             .prepare();
 
@@ -213,8 +213,8 @@ impl Site<'_> {
         revision
     }
 
-    /// All keys at a revision; the current ones for 0. A given revision is read with a serializable
-    /// request, which is the only kind that a standby serves.
+    /// Returns all keys at `revision`, where 0 means the current one. Any other revision is read
+    /// with a serializable request, which is the only kind that a standby serves.
     async fn keys_at(&self, revision: i64) -> Vec<KeyValue> {
         let request = RangeRequest {
             key: "\0".into(),
@@ -248,6 +248,7 @@ impl Site<'_> {
         .await;
     }
 
+    /// Waits until the archive has a full backup and has reached `revision`.
     async fn wait_until_archived(&self, revision: i64) {
         self.wait_for_status("a complete archive", |copies| {
             let archive = copies.archive.as_ref();
@@ -258,12 +259,12 @@ impl Site<'_> {
         .await;
     }
 
-    async fn wait_for_standby_state(&self, state: &str, revision: i64) {
+    async fn wait_for_standby_state(&self, state: &str, min_revision: i64) {
         self.wait_for_status(state, |copies| {
             copies
                 .standby
                 .as_ref()
-                .is_some_and(|standby| standby.state == state && standby.revision >= revision)
+                .is_some_and(|standby| standby.state == state && standby.revision >= min_revision)
         })
         .await;
     }

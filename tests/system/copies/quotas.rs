@@ -7,10 +7,10 @@ const NO_NEW_FLAGS: &str = "";
 
 /// The prefix, its size and size limit, its keys and key limit, and its rejected writes. Two writes
 /// of `app/1` and one of `app/2` remain after the compaction, with 126 bytes each.
-const USAGE: &str = "app/, 378, 1024, 2, 2, 0\n";
+const EXPECTED_QUOTA_LIST: &str = "app/, 378, 1024, 2, 2, 0\n";
 
 fn assert_quota_enforced(site: &Site<'_>) {
-    assert_eq!(site.run("quota list -w simple"), USAGE);
+    assert_eq!(site.run("quota list -w simple"), EXPECTED_QUOTA_LIST);
     let put = site.with_endpoints("put app/3 v");
     site.env.assert_fails(&put, &["prefix quota exceeded"]);
 }

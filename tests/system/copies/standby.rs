@@ -43,13 +43,13 @@ async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
 async fn switch_over_during_puts(primary: &Site<'_>, standby: &Site<'_>, prefix: &'static str) {
     let writer = tokio::spawn(write_until_fenced(primary.client.clone(), prefix));
     // Otherwise the primary could be fenced before its first write.
-    let first = format!("{prefix}0");
+    let first_key = format!("{prefix}0");
     eventually("the first write", || async {
         let is_written = primary
             .keys_at(CURRENT_REVISION)
             .await
             .iter()
-            .any(|kv| kv.key == first);
+            .any(|kv| kv.key == first_key);
         is_written.then_some(()).ok_or(String::new())
     })
     .await;
@@ -73,7 +73,7 @@ async fn switch_over_during_puts(primary: &Site<'_>, standby: &Site<'_>, prefix:
     );
 }
 
-/// Like [`switch_over_during_puts`], with writes that make no revision.
+/// Like [`switch_over_during_puts`], but adds roles, which do not advance the revision.
 async fn switch_over_during_role_adds(
     primary: &Site<'_>,
     standby: &Site<'_>,
@@ -178,6 +178,7 @@ async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
     let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     east.write_keys("before", 1).await;
+    // `east` has data and so remains the primary. `--standby-of` takes effect once it is fenced.
     east.kill();
     east.start(&format!("--standby-of={}", west.endpoints()))
         .await;
@@ -214,6 +215,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     let mut west = env.prepare_site("west", ONE_NODE);
     east.start(NO_NEW_FLAGS).await;
     east.write_keys("before", 1).await;
+    // `east` has data and so remains the primary. `--standby-of` takes effect once it is fenced.
     east.kill();
     east.start(&format!("--standby-of={}", west.endpoints()))
         .await;
@@ -233,7 +235,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
 
     east.run("role add last");
     let linearizable = true;
-    let successor = west
+    let successor_cluster_id = west
         .client
         .member_list(linearizable)
         .await
@@ -242,7 +244,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
         .unwrap()
         .cluster_id;
     let attempt_id = 1;
-    let fence = StandbyChange::redirect(Source::fenced(successor, attempt_id));
+    let fence = StandbyChange::redirect(Source::fenced(successor_cluster_id, attempt_id));
     east.client
         .change_standby(fence.to_bytes().unwrap().into())
         .await
@@ -291,26 +293,27 @@ async fn a_forced_promotion_has_all_of_the_newest_timeline() {
     let mut east = env.prepare_site("east", ONE_NODE);
     let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
-    let first = east.write_keys("a", 1).await;
+    let east_revision = east.write_keys("a", 1).await;
     west.start(&format!("--archive={url} --standby-of={url}"))
         .await;
-    assert_caught_up(&west, &east, first).await;
+    assert_caught_up(&west, &east, east_revision).await;
 
     east.destroy();
     west.run("standby promote --force --yes");
-    let second = west.write_keys("b", 1).await;
-    west.wait_until_archived(second).await;
+    let west_revision = west.write_keys("b", 1).await;
+    west.wait_until_archived(west_revision).await;
 
+    // `east` is set up again, takes over, and writes the newest timeline.
     east.start(&format!("--standby-of={url}")).await;
-    assert_caught_up(&east, &west, second).await;
+    assert_caught_up(&east, &west, west_revision).await;
     east.run("standby promote");
     east.wait_until_archived(east.write_keys("c", 10).await)
         .await;
-    let archived = east.keys_at(CURRENT_REVISION).await;
+    let archived_keys = east.keys_at(CURRENT_REVISION).await;
     east.kill();
 
     west.run("standby promote --force --yes");
-    assert_eq!(west.keys_at(CURRENT_REVISION).await, archived);
+    assert_eq!(west.keys_at(CURRENT_REVISION).await, archived_keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -324,6 +327,7 @@ async fn two_empty_standbys_of_each_other_report_an_error() {
         .await;
 
     for site in [&east, &west] {
+        // The error must tell the operator how to resolve the situation.
         site.wait_for_status("the way out", |copies| {
             let error = copies
                 .standby
@@ -344,26 +348,28 @@ async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
     east.start(&format!("--archive={url}")).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
-    let before = east.write_keys("a", 1).await;
-    assert_caught_up(&west, &east, before).await;
-    east.wait_until_archived(before).await;
+    let shared_revision = east.write_keys("a", 1).await;
+    assert_caught_up(&west, &east, shared_revision).await;
+    east.wait_until_archived(shared_revision).await;
 
+    // Only `east` has the archive. It is down during the next write, so it archives that write
+    // only after it has copied it from `west`.
     west.run("standby promote");
     east.kill();
-    let copied = west.write_keys("b", 1).await;
+    let late_revision = west.write_keys("b", 1).await;
     east.start(&format!("--standby-of={}", west.endpoints()))
         .await;
-    east.wait_until_archived(copied).await;
+    east.wait_until_archived(late_revision).await;
 
     let history: Value = serde_json::from_str(&west.run("history b0 -w json")).unwrap();
     let time = history["revisions"][0]["time"].as_str().unwrap();
     let dir = env.path("restored");
     let printed = env.run_unchecked(&format!(
-        "snapshot restore {url} --to {copied} --data-dir {dir}"
+        "snapshot restore {url} --to {late_revision} --data-dir {dir}"
     ));
     let printed = String::from_utf8_lossy(&printed.stderr);
     assert!(
-        printed.contains(&format!("revision {copied} of {time}")),
+        printed.contains(&format!("revision {late_revision} of {time}")),
         "{time} in {printed}"
     );
 }
@@ -527,14 +533,18 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
     env.assert_fails(&west.with_endpoints(&renew), &["is a standby"]);
 
     let mut watches = WatchClient::connect(east.endpoints()).await.unwrap();
-    let request = || {
+    let require_leader_request = || {
         let mut request = tonic::Request::new(stream::pending::<WatchRequest>());
         request
             .metadata_mut()
             .insert("hasleader", "true".parse().unwrap());
         request
     };
-    let mut open_watch = watches.watch(request()).await.unwrap().into_inner();
+    let mut open_watch = watches
+        .watch(require_leader_request())
+        .await
+        .unwrap()
+        .into_inner();
 
     // The promotion swaps the roles, so `east` now rejects lease requests, and ends the open watch.
     west.run("standby promote");
@@ -547,7 +557,7 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
         .unwrap();
     for error in [
         ended.unwrap().unwrap_err(),
-        watches.watch(request()).await.unwrap_err(),
+        watches.watch(require_leader_request()).await.unwrap_err(),
     ] {
         assert!(error.message().contains("is a standby"), "{error}");
     }
@@ -578,9 +588,9 @@ async fn standby_watch_behind_the_compacted_revision_fails() {
     let mut watch = west.client.watch(watch).await.unwrap();
 
     east.start(NO_NEW_FLAGS).await;
-    let first = tokio::time::timeout(DEADLINE, watch.next()).await.unwrap();
+    let first_response = tokio::time::timeout(DEADLINE, watch.next()).await.unwrap();
     assert!(
-        matches!(first, Some(Err(Error::Compacted { .. }))),
-        "{first:?}"
+        matches!(first_response, Some(Err(Error::Compacted { .. }))),
+        "{first_response:?}"
     );
 }

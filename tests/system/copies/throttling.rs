@@ -17,13 +17,16 @@ use tokio::net::TcpListener;
 use super::TestEnvironment;
 
 const NODE_COUNT: usize = 1;
-/// The number of attempts that a request gets with the brief retries of a leader.
+/// How many times the leader tries a request to the object store. Commands try more often.
 const LEADER_ATTEMPTS: usize = 4;
-const SLOW_DOWN: &str =
+const ANY_URL: &str = "";
+const ALL_REQUESTS: usize = usize::MAX;
+const SLOW_DOWN_BODY: &str =
     "<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>";
-const REQUEST_TIMEOUT: &str = "<Error><Code>RequestTimeout</Code><Message>Idle.</Message></Error>";
+const REQUEST_TIMEOUT_BODY: &str =
+    "<Error><Code>RequestTimeout</Code><Message>Idle.</Message></Error>";
 
-/// Rejects the next requests with a method and with a text in their URL.
+/// Rejects the next `remaining` requests that have this `method` and whose URL contains `url_part`.
 #[derive(Default)]
 struct Fault {
     method: Method,
@@ -86,8 +89,8 @@ impl Proxy {
         );
     }
 
-    /// Runs a command that must outlast the fault, and returns its standard error.
-    fn run_through_fault(&self, env: &TestEnvironment, line: &str) -> String {
+    /// Runs a command that must succeed after all of the rejections, and returns its stderr.
+    fn run_despite_fault(&self, env: &TestEnvironment, line: &str) -> String {
         let output = env.run_with_variables(line, self.variables.clone());
         assert!(output.status.success(), "{line}: {output:?}");
         assert_eq!(self.fault.lock().remaining, 0, "{line}");
@@ -112,11 +115,11 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
 
     match rejection {
         Some(status @ StatusCode::SERVICE_UNAVAILABLE) => {
-            return (status, SLOW_DOWN).into_response();
+            return (status, SLOW_DOWN_BODY).into_response();
         }
         // S3 reports an idle upload with status 400. Only the body shows that a retry can help.
         Some(status @ StatusCode::BAD_REQUEST) if head.method == Method::PUT => {
-            return (status, REQUEST_TIMEOUT).into_response();
+            return (status, REQUEST_TIMEOUT_BODY).into_response();
         }
         Some(status) => return status.into_response(),
         None => {}
@@ -152,7 +155,7 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
         .await;
 
     proxy.throttle(Method::GET, ".db");
-    let stderr = proxy.run_through_fault(
+    let stderr = proxy.run_despite_fault(
         &env,
         &format!("snapshot restore {url} --data-dir {}", env.path("new")),
     );
@@ -163,17 +166,25 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
 
     // This request completes the upload.
     proxy.throttle(Method::POST, "uploadId");
-    proxy.run_through_fault(
+    proxy.run_despite_fault(
         &env,
         &site.with_endpoints(&format!("snapshot save {}", env.url("one.db"))),
     );
 
-    proxy.reject(Method::PUT, "", StatusCode::BAD_REQUEST, 1);
-    proxy.run_through_fault(
+    // An upload that S3 reports as idle is retried.
+    let rejection_count = 1;
+    proxy.reject(
+        Method::PUT,
+        ANY_URL,
+        StatusCode::BAD_REQUEST,
+        rejection_count,
+    );
+    proxy.run_despite_fault(
         &env,
         &site.with_endpoints(&format!("snapshot save {}", env.url("two.db"))),
     );
 
+    // These statuses suggest a configuration error, so the command soon gives up.
     let list = format!("archive list {url}");
     for (status, attempts) in [
         (StatusCode::BAD_REQUEST, 1),
@@ -183,7 +194,7 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
         // attempts.
         (StatusCode::BAD_GATEWAY, 3),
     ] {
-        proxy.reject(Method::GET, "", status, usize::MAX);
+        proxy.reject(Method::GET, ANY_URL, status, ALL_REQUESTS);
         let stderr = env
             .run_with_variables(&list, proxy.variables.clone())
             .stderr_text();
@@ -192,12 +203,13 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
             "{stderr}"
         );
         assert_eq!(
-            usize::MAX - proxy.fault.lock().remaining,
+            ALL_REQUESTS - proxy.fault.lock().remaining,
             attempts,
             "{status}"
         );
     }
 
+    // A refused connection also suggests a configuration error.
     let closed_endpoint = format!(
         "http://127.0.0.1:{}",
         kv_process::ports::reserve(1).unwrap()
@@ -227,7 +239,7 @@ async fn the_leader_reports_throttling() {
         Method::POST,
         "uploads",
         StatusCode::SERVICE_UNAVAILABLE,
-        usize::MAX,
+        ALL_REQUESTS,
     );
     site.start(&format!("--archive={url}")).await;
 

@@ -21,7 +21,7 @@ struct CheckerFixture {
     events: reqwest::Response,
     event_buffer: String,
     /// The prefixes of the rounds from which `wait_for_key_of_new_round` has returned a key.
-    rounds: Vec<Vec<u8>>,
+    used_round_prefixes: Vec<Vec<u8>>,
     _dir: TempDir,
 }
 
@@ -46,13 +46,13 @@ impl CheckerFixture {
             client: client_at(demo.base_port),
             demo,
             event_buffer: String::new(),
-            rounds: Vec::new(),
+            used_round_prefixes: Vec::new(),
             _dir: dir,
         }
     }
 
     /// Waits for a key that contains `folder`, such as `/set/`, in a round that is not yet in
-    /// `rounds`.
+    /// `used_round_prefixes`.
     async fn wait_for_key_of_new_round(&mut self, folder: &str) -> KeyValue {
         let round_prefix = |kv: &KeyValue| kv.key[.."chaos/demo/01234567/".len()].to_vec();
         let found = eventually("a new round", || async {
@@ -64,13 +64,13 @@ impl CheckerFixture {
             let kvs = self.client.range(request).await.unwrap().kvs;
             kvs.into_iter()
                 .filter(|kv| String::from_utf8_lossy(&kv.key).contains(folder))
-                .filter(|kv| !self.rounds.contains(&round_prefix(kv)))
+                .filter(|kv| !self.used_round_prefixes.contains(&round_prefix(kv)))
                 .max_by_key(|kv| kv.mod_revision)
                 .ok_or(format!("no new key in {folder}"))
         })
         .await;
 
-        self.rounds.push(round_prefix(&found));
+        self.used_round_prefixes.push(round_prefix(&found));
         found
     }
 
@@ -87,7 +87,8 @@ impl CheckerFixture {
         report
     }
 
-    /// Waits until a field of the report contains these words. Any other violation fails the test.
+    /// Waits until a field of the report contains `expected`. A reported violation fails the test,
+    /// unless `field` is `violation`.
     async fn wait_for_report(&mut self, field: &str, expected: &str) {
         let wait = async {
             loop {
@@ -143,13 +144,13 @@ async fn delete(client: &Client, key: &[u8]) -> i64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn external_changes_are_reported_but_are_not_violations() {
     let mut fixture = CheckerFixture::start().await;
-    let leased = fixture.wait_for_key_of_new_round("/leased/").await;
-    let revoked = fixture.client.lease_revoke(leased.lease).await.unwrap();
+    let leased_key = fixture.wait_for_key_of_new_round("/leased/").await;
+    let revoked = fixture.client.lease_revoke(leased_key.lease).await.unwrap();
 
-    let element = fixture.wait_for_key_of_new_round("/set/").await;
+    let set_key = fixture.wait_for_key_of_new_round("/set/").await;
     let force = false;
     let previewed_revision = None;
-    let undo = Rewrite::undo(element.mod_revision, force);
+    let undo = Rewrite::undo(set_key.mod_revision, force);
     let undone = fixture
         .client
         .rewrite(&undo, previewed_revision)
@@ -166,9 +167,9 @@ async fn external_changes_are_reported_but_are_not_violations() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compaction_invalidates_one_round_and_later_loss_is_still_detected() {
     let mut fixture = CheckerFixture::start().await;
-    let element = fixture.wait_for_key_of_new_round("/set/").await;
+    let set_key = fixture.wait_for_key_of_new_round("/set/").await;
     // Compact at the following put, so that the history no longer shows who deleted the key.
-    let revision = delete(&fixture.client, &element.key).await + 1;
+    let revision = delete(&fixture.client, &set_key.key).await + 1;
     put(&fixture.client, "greeting", "hello").await.unwrap();
     let compaction = CompactionRequest {
         revision,
@@ -176,21 +177,23 @@ async fn compaction_invalidates_one_round_and_later_loss_is_still_detected() {
     };
     fixture.client.compact(compaction).await.unwrap();
 
-    // With the checker's own address as its author, a deletion is a loss that no other client
-    // accounts for.
+    // Simulate a lost write: delete a key from the checker's own address, so that the history shows
+    // no other client that could explain the loss.
     let first_node_port = fixture.demo.base_port + 10;
-    let as_checker = client_at(first_node_port);
-    kv_client::internals::set_forwarded_for(&as_checker, "127.0.0.99");
-    let element = fixture.wait_for_key_of_new_round("/set/").await;
-    delete(&as_checker, &element.key).await;
+    let impersonator = client_at(first_node_port);
+    let checker_address = "127.0.0.99";
+    kv_client::internals::set_forwarded_for(&impersonator, checker_address);
+    let set_key = fixture.wait_for_key_of_new_round("/set/").await;
+    delete(&impersonator, &set_key.key).await;
     let visitor_revision = delete(&fixture.client, b"greeting").await;
 
     fixture
         .wait_for_report("disturbed", "the history was compacted")
         .await;
-    fixture.wait_for_report("violation", "").await;
+    let any_text = "";
+    fixture.wait_for_report("violation", any_text).await;
 
-    // The console finds the visitor's change behind hundreds of the checker's.
+    // The console's history query skips the checker's hundreds of writes and finds the visitor's.
     let port = fixture.demo.base_port;
     let url = format!("http://127.0.0.1:{port}/v1/history?prefix=&exclude=chaos/demo/&limit=1");
     let history: Value = http_client()

@@ -1,5 +1,5 @@
-//! `quorate chaos --demo` removes only what it has added, and leaves the demo whole however the run
-//! ends.
+//! `quorate chaos --demo` removes only what it has added, and leaves the demo intact however the
+//! run ends.
 
 use std::process::Stdio;
 
@@ -11,6 +11,13 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use super::{Demo, PORT_COUNT, send_signal};
+
+const EXIT_PASSED: i32 = 0;
+const EXIT_UNFINISHED: i32 = 2;
+/// Enough rounds that a run lasts until it is interrupted.
+const MANY_ROUNDS: &str = "100";
+const ONE_ROUND: &str = "1";
+const TWO_ROUNDS: &str = "2";
 
 struct DemoFixture {
     demo: Demo,
@@ -74,8 +81,8 @@ impl DemoFixture {
     /// Waits until the web app with this name runs, and returns its process ID.
     async fn wait_for_web_app(&self, name: &str) -> u32 {
         eventually("the web app", || async {
-            let mut processes = self.processes().into_iter();
-            let found = processes.find(|pid| {
+            let mut pids = self.pids().into_iter();
+            let found = pids.find(|pid| {
                 let arguments =
                     std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
                 arguments.split('\0').any(|argument| argument == name)
@@ -85,7 +92,7 @@ impl DemoFixture {
         .await
     }
 
-    fn processes(&self) -> Vec<u32> {
+    fn pids(&self) -> Vec<u32> {
         super::demo_pids(self.dir.path(), self.demo.base_port)
     }
 
@@ -95,7 +102,7 @@ impl DemoFixture {
     }
 }
 
-/// Waits for a chaos run to end. Its exit code is 0 if it has passed, and 2 if it could not finish.
+/// Waits for a chaos run to end, and checks its exit code and output.
 async fn assert_exits_with(run: Child, code: i32, expected: &str) {
     let output = run.wait_with_output().await.unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -108,30 +115,30 @@ async fn assert_exits_with(run: Child, code: i32, expected: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_members_and_keys_of_a_demo() {
     let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
-    let before = fixture.members().await;
+    let original_members = fixture.members().await;
     // The runs delete their own keys below `chaos/`, but must keep this one.
     put(&fixture.client, "chaos/theory", "").await.unwrap();
 
     assert_exits_with(
-        fixture.spawn_chaos("add-node", "1"),
-        0,
+        fixture.spawn_chaos("add-node", ONE_ROUND),
+        EXIT_PASSED,
         "3 voters, then 5, then 3",
     )
     .await;
     assert_exits_with(
-        fixture.spawn_chaos("kill-webapp", "1"),
-        2,
+        fixture.spawn_chaos("kill-webapp", ONE_ROUND),
+        EXIT_UNFINISHED,
         "the cluster has no web apps",
     )
     .await;
     assert_exits_with(
-        fixture.spawn_chaos("remove-node", "2"),
-        0,
+        fixture.spawn_chaos("remove-node", TWO_ROUNDS),
+        EXIT_PASSED,
         "made the leader",
     )
     .await;
 
-    assert_eq!(fixture.members().await, before);
+    assert_eq!(fixture.members().await, original_members);
     let request = RangeRequest {
         key: "chaos/".into(),
         range_end: "chaos0".into(),
@@ -143,14 +150,15 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
         ["chaos/theory"]
     );
 
+    // A run refuses to start while a member has no running node.
     let add_unstarted = MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_ports(1))],
         is_learner: true,
     };
     fixture.client.member_add(add_unstarted).await.unwrap();
     assert_exits_with(
-        fixture.spawn_chaos("kill-leader", "1"),
-        2,
+        fixture.spawn_chaos("kill-leader", ONE_ROUND),
+        EXIT_UNFINISHED,
         "is not among the running nodes",
     )
     .await;
@@ -160,29 +168,29 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_chaos_run_leaves_no_added_members() {
     let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
-    let before = fixture.members().await;
+    let original_members = fixture.members().await;
 
-    // With 100 rounds, a run lasts until it is interrupted. `remove-node` first adds the node that
-    // it removes.
-    let run = fixture.spawn_chaos("remove-node", "100");
+    // `remove-node` first adds the node that it removes.
+    let run = fixture.spawn_chaos("remove-node", MANY_ROUNDS);
     fixture.wait_for_voters(4).await;
     send_signal(run.id().unwrap(), Signal::INT);
-    assert_exits_with(run, 0, "PASSED").await;
-    assert_eq!(fixture.members().await, before);
+    assert_exits_with(run, EXIT_PASSED, "PASSED").await;
+    assert_eq!(fixture.members().await, original_members);
 
-    let mut run = fixture.spawn_chaos("add-node", "100");
+    // The added nodes are removed even if the run is killed.
+    let mut run = fixture.spawn_chaos("add-node", MANY_ROUNDS);
     fixture.wait_for_voters(5).await;
     run.kill().await.unwrap();
     fixture.wait_for_voters(3).await;
-    assert_eq!(fixture.members().await, before);
+    assert_eq!(fixture.members().await, original_members);
 
-    // Frozen, the run cannot remove the nodes that it added before the demo has stopped.
-    let run = fixture.spawn_chaos("add-node", "100");
+    // Pause the run, so that it cannot remove its added nodes before the demo stops.
+    let run = fixture.spawn_chaos("add-node", MANY_ROUNDS);
     fixture.wait_for_voters(5).await;
     send_signal(run.id().unwrap(), Signal::STOP);
     fixture.stop().await;
     send_signal(run.id().unwrap(), Signal::CONT);
-    assert_exits_with(run, 2, "the demo was stopped").await;
+    assert_exits_with(run, EXIT_UNFINISHED, "the demo was stopped").await;
     super::wait_for_all_to_exit(fixture.dir.path(), fixture.demo.base_port).await;
 
     fixture.demo = Demo::start(
@@ -191,7 +199,7 @@ async fn interrupted_chaos_run_leaves_no_added_members() {
         &["--no-web-apps"],
     );
     fixture.demo.wait_until_ready().await;
-    assert_eq!(fixture.members().await, before);
+    assert_eq!(fixture.members().await, original_members);
     fixture.stop().await;
 }
 
@@ -199,8 +207,8 @@ async fn interrupted_chaos_run_leaves_no_added_members() {
 async fn chaos_includes_the_balancer_and_the_web_apps_of_a_demo() {
     let mut fixture = DemoFixture::start(&[]).await;
     assert_exits_with(
-        fixture.spawn_chaos("restart-balancer", "1"),
-        0,
+        fixture.spawn_chaos("restart-balancer", ONE_ROUND),
+        EXIT_PASSED,
         "site closed for ",
     )
     .await;
@@ -209,24 +217,24 @@ async fn chaos_includes_the_balancer_and_the_web_apps_of_a_demo() {
         .wait_for_line(&["balancer", "was stopped; restarting it."])
         .await;
 
-    let run = fixture.spawn_chaos("add-webapp", "100");
-    let added = fixture.wait_for_web_app("web-added").await;
+    let run = fixture.spawn_chaos("add-webapp", MANY_ROUNDS);
+    let added_pid = fixture.wait_for_web_app("web-added").await;
     send_signal(run.id().unwrap(), Signal::INT);
-    assert_exits_with(run, 0, "PASSED").await;
-    assert!(!fixture.processes().contains(&added));
+    assert_exits_with(run, EXIT_PASSED, "PASSED").await;
+    assert!(!fixture.pids().contains(&added_pid));
 
-    // Frozen, the demo cannot restart its web app.
+    // Pause the demo, so that it cannot restart the killed web app.
     fixture.demo.signal(Signal::STOP);
-    let killed = fixture.wait_for_web_app("web2").await;
-    send_signal(killed, Signal::KILL);
+    let killed_pid = fixture.wait_for_web_app("web2").await;
+    send_signal(killed_pid, Signal::KILL);
     eventually("the end of web2", || async {
-        let is_gone = !fixture.processes().contains(&killed);
+        let is_gone = !fixture.pids().contains(&killed_pid);
         is_gone.then_some(()).ok_or("it still runs".to_owned())
     })
     .await;
     assert_exits_with(
-        fixture.spawn_chaos("kill-leader", "1"),
-        2,
+        fixture.spawn_chaos("kill-leader", ONE_ROUND),
+        EXIT_UNFINISHED,
         "web2 is not running",
     )
     .await;

@@ -7,7 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::harm::{Corruption, damaged_keys, stored_keys};
+use super::harm::{
+    Corruption, FILE_END_PERMILLE, FILE_MIDDLE_PERMILLE, FILE_START_PERMILLE, damaged_keys,
+    stored_keys,
+};
 use super::image::{file_kind, read_value_files};
 use super::ledger::{Item, read_keys, read_leases_and_users};
 use super::prepared::{BaseState, SweepFixture};
@@ -57,7 +60,7 @@ impl fmt::Display for CorruptionCase {
 
 /// Whether `kind` is a value file or a directory that contains them. Everything else in the store
 /// has a second copy on the same node.
-fn has_values(kind: &str) -> bool {
+fn contains_values(kind: &str) -> bool {
     VALUE_FILE.starts_with(kind)
 }
 
@@ -79,14 +82,14 @@ pub(super) async fn list_cases(
     for (kind, is_directory) in &kinds {
         // After a kill, a single node's log has the only copy of the last writes, and
         // `damaged_keys` cannot name those.
-        let is_swept = match node_state {
+        let is_tested = match node_state {
             NodeState::Stopped => true,
             NodeState::Killed => !is_single_node || kind.starts_with("store"),
             NodeState::Running => kind.starts_with("store"),
         };
         // A single node that has lost its whole store has no values left to serve.
         let destroys_whole_store = is_single_node && "store/generation-N".starts_with(kind);
-        if is_swept && !destroys_whole_store {
+        if is_tested && !destroys_whole_store {
             single_corruptions.extend(
                 applicable_corruptions(kind, *is_directory, node_state)
                     .into_iter()
@@ -104,19 +107,21 @@ pub(super) async fn list_cases(
             .into_iter()
             .filter(|(kind, _)| kind.starts_with("store"))
         {
-            // Whatever the first member loses, the other two have a good copy between them.
-            // `Value(n)` flips a bit in the large value with the number n.
-            let number = seeded_random((kind, format!("{corruption:?}"))) % 6;
+            // Damage a different large value on each of the other two members. Between them, they
+            // still have an intact copy of everything that the first member loses.
+            let random_offset = seeded_random((kind, format!("{corruption:?}"))) % 6;
+            let second_member_value = 6 + random_offset;
+            let third_member_value = 9 + random_offset;
             cases.push(CorruptionCase::new(
                 node_state,
                 &[
                     (kind, corruption),
-                    (VALUE_FILE, Corruption::Value(6 + number)),
-                    (VALUE_FILE, Corruption::Value(9 + number)),
+                    (VALUE_FILE, Corruption::Value(second_member_value)),
+                    (VALUE_FILE, Corruption::Value(third_member_value)),
                 ],
             ));
             // Each member can rebuild such a file itself, so all three may lose it at once.
-            if !has_values(kind) {
+            if !contains_values(kind) {
                 cases.push(CorruptionCase::new(node_state, &[(kind, corruption); 3]));
             }
         }
@@ -140,13 +145,13 @@ fn applicable_corruptions(
     }
 
     if !is_directory && !is_marker {
-        // Positions are in thousandths of the bytes in use.
         corruptions.extend([
-            Corruption::Truncated(500),
-            Corruption::Truncated(999),
-            Corruption::Bit(0),
-            Corruption::Bit(999),
+            Corruption::Truncated(FILE_MIDDLE_PERMILLE),
+            Corruption::Truncated(FILE_END_PERMILLE),
+            Corruption::Bit(FILE_START_PERMILLE),
+            Corruption::Bit(FILE_END_PERMILLE),
         ]);
+        // Also flip one bit at a random position in each quarter of the file.
         corruptions.extend(
             (0..4).map(|quarter| {
                 Corruption::Bit(250 * quarter + seeded_random((kind, quarter)) % 250)
@@ -155,15 +160,15 @@ fn applicable_corruptions(
     }
 
     if [VALUE_FILE, LOG_FILE].contains(&kind) {
-        // These files contain values. The number selects one of the large values.
-        corruptions.push(Corruption::Value(12));
+        let large_value_index = 12;
+        corruptions.push(Corruption::Value(large_value_index));
     }
     corruptions
 }
 
 /// Resets the cluster, applies the corruptions of a case, and checks how the nodes recover.
 pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> CaseResult<Outcome> {
-    let older = fixture.get_or_prepare(BaseState::Older).await?;
+    let older_state = fixture.get_or_prepare(BaseState::Older).await?;
     let base = if case.node_state == NodeState::Killed {
         BaseState::Killed
     } else {
@@ -172,7 +177,7 @@ pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> Ca
     fixture.reset(base).await?;
 
     let sweep_cluster = &mut fixture.sweep_cluster;
-    let before = read_value_files(&sweep_cluster.data_dir(0));
+    let files_before = read_value_files(&sweep_cluster.data_dir(0));
     if case.node_state == NodeState::Running {
         sweep_cluster.start(&sweep_cluster.all_nodes());
         sweep_cluster.wait_until_ready().await?;
@@ -182,7 +187,7 @@ pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> Ca
         if !corruption.apply(
             &sweep_cluster.data_dir(index),
             kind,
-            &older.images[index],
+            &older_state.images[index],
             &sweep_cluster.ledger,
         ) {
             return Ok(Outcome::NotReached);
@@ -194,12 +199,12 @@ pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> Ca
         return Box::pin(check_cluster_repair(sweep_cluster, kind)).await;
     }
 
-    let after = read_value_files(&sweep_cluster.data_dir(0));
+    let files_after = read_value_files(&sweep_cluster.data_dir(0));
     let mut damaged = BTreeSet::new();
-    if has_values(kind) {
-        damaged = damaged_keys(&sweep_cluster.ledger, &before, &after);
+    if contains_values(kind) {
+        damaged = damaged_keys(&sweep_cluster.ledger, &files_before, &files_after);
     }
-    let stored = stored_keys(&sweep_cluster.ledger, &after);
+    let stored = stored_keys(&sweep_cluster.ledger, &files_after);
     Box::pin(check_single_node_recovery(
         sweep_cluster,
         kind,
@@ -217,7 +222,8 @@ async fn check_cluster_repair(sweep_cluster: &mut SweepCluster, kind: &str) -> C
         let result = sweep_cluster.verify().await;
         // A member without its log or identity may refuse to run: it could contradict votes and
         // acknowledgements that it lost.
-        if !kind.starts_with("store") && sweep_cluster.cluster.running() == [1, 2] {
+        let has_first_member_exited = sweep_cluster.cluster.running() == [1, 2];
+        if !kind.starts_with("store") && has_first_member_exited {
             return sweep_cluster
                 .verify()
                 .await
@@ -241,15 +247,16 @@ async fn check_single_node_recovery(
     stored: &BTreeSet<String>,
 ) -> CaseResult<Outcome> {
     // `None` if the node refuses to run.
-    let mut served = None;
+    let mut serving_outcome = None;
     // Start the node twice, because a supervisor would restart it after any failure.
     for _ in 0..2 {
         sweep_cluster.start(&[0]);
-        served = check_served_keys(sweep_cluster, damaged).await?;
+        serving_outcome = check_served_keys(sweep_cluster, damaged).await?;
         sweep_cluster.kill(&[0]);
     }
 
-    if served == Some(Outcome::Whole) {
+    // The node has lost nothing, so it only remains to check that it accepts a write.
+    if serving_outcome == Some(Outcome::Whole) {
         sweep_cluster.start(&[0]);
         sweep_cluster.wait_until_ready().await?;
         return sweep_cluster.write(1).await.map(|()| Outcome::Whole);
@@ -267,10 +274,12 @@ async fn check_single_node_recovery(
         ));
     }
 
-    if served.is_none() {
+    // A node may refuse to run only if the damaged data has no second copy, and must then point to
+    // `salvage`.
+    if serving_outcome.is_none() {
         let log = sweep_cluster.cluster.nodes[0].log();
         let reason = log.lines().last().unwrap_or_default();
-        if kind.starts_with("store") && !has_values(kind) {
+        if kind.starts_with("store") && !contains_values(kind) {
             return Err(format!("refuses although there is a second copy: {reason}"));
         }
         if !log.contains("quorate salvage") {
@@ -278,11 +287,12 @@ async fn check_single_node_recovery(
         }
     }
 
-    let salvaged = salvage::salvage_and_verify(sweep_cluster, damaged).await?;
-    Ok(served.unwrap_or(salvaged))
+    let salvage_outcome = salvage::salvage_and_verify(sweep_cluster, damaged).await?;
+    Ok(serving_outcome.unwrap_or(salvage_outcome))
 }
 
-/// Reads key by key from a single node. `None` if it exits.
+/// Reads each key from a single node. Only `damaged` keys may be unreadable, and no key may be
+/// wrong. Returns `Whole` if all are readable, `ServesRest` if not, and `None` if the node exits.
 async fn check_served_keys(
     sweep_cluster: &mut SweepCluster,
     damaged: &BTreeSet<Item>,
@@ -293,7 +303,8 @@ async fn check_served_keys(
         let mut unreadable = BTreeSet::new();
         for (key, _) in sweep_cluster.ledger.keys() {
             let item = Item::Key(key.to_owned());
-            match read_keys(&client, key, "").await {
+            let no_range_end = "";
+            match read_keys(&client, key, no_range_end).await {
                 Ok(found) => actual.extend(found),
                 Err(_) if damaged.contains(&item) => unreadable.extend([item]),
                 Err(error) => return Err(format!("{key}: {error}")),

@@ -16,6 +16,11 @@ use super::ledger::{Item, LARGE_VALUE_BYTES, Ledger, VALUE_PREFIX_BYTES, find_va
 /// checksum, so damage within this distance can make the value unreadable.
 const BLOCK_BYTES: usize = 10 << 10;
 
+/// Positions for `Corruption::Truncated` and `Corruption::Bit`.
+pub(super) const FILE_START_PERMILLE: usize = 0;
+pub(super) const FILE_MIDDLE_PERMILLE: usize = 500;
+pub(super) const FILE_END_PERMILLE: usize = 999;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Corruption {
     Missing,
@@ -24,7 +29,8 @@ pub(super) enum Corruption {
     Truncated(usize),
     /// Flips a bit at this offset, in thousandths of the bytes in use.
     Bit(usize),
-    /// A bit in the large value with this number. Members store a value at different offsets.
+    /// Flips a bit in the large value with this index. Unlike an offset, the index selects the same
+    /// value on every member.
     Value(usize),
     /// Replaces the file with an older copy.
     Older,
@@ -34,18 +40,24 @@ impl Corruption {
     /// Applies the corruption to the largest file of a kind, or the one with the value. Returns
     /// false if there is no such file, or if it lacks the bytes, the value or the older copy that
     /// the corruption needs.
-    pub(super) fn apply(self, dir: &Path, kind: &str, older: &DirImage, ledger: &Ledger) -> bool {
+    pub(super) fn apply(
+        self,
+        dir: &Path,
+        kind: &str,
+        older_image: &DirImage,
+        ledger: &Ledger,
+    ) -> bool {
         let paths = list_recursively(dir)
             .into_iter()
             .filter(|path| file_kind(path) == kind);
         let files = paths.map(|path| (read_used_bytes(&dir.join(&path)), path));
         let find_value = |file: &[u8]| {
-            let Corruption::Value(number) = self else {
+            let Corruption::Value(index) = self else {
                 return None;
             };
-            let value = ledger.large_values().nth(number)?;
+            let value = ledger.large_values().nth(index)?;
             find_value_prefixes(file)
-                .find_map(|(head, offset)| value.starts_with(head).then_some(offset))
+                .find_map(|(prefix, offset)| value.starts_with(prefix).then_some(offset))
         };
 
         let Some((bytes, name)) =
@@ -66,7 +78,7 @@ impl Corruption {
             Corruption::Missing => remove_path(&path),
             Corruption::Empty if path.is_dir() => DirImage::default().restore(&path),
             Corruption::Older => {
-                let copies = older
+                let copies = older_image
                     .paths()
                     .into_iter()
                     .filter(|path| file_kind(path) == kind);
@@ -75,8 +87,9 @@ impl Corruption {
                     return false;
                 };
                 remove_path(&path);
-                older.restore_part(&copy, &path);
+                older_image.restore_subtree(&copy, &path);
             }
+            // The remaining corruptions need a file with contents.
             _ if bytes.is_empty() => return false,
             Corruption::Empty => open().set_len(0).unwrap(),
             Corruption::Truncated(permille) => open()
@@ -87,8 +100,9 @@ impl Corruption {
                 let Some(offset) = find_value(&bytes) else {
                     return false;
                 };
-                // Stay clear of the first bytes, which locate the value.
-                flip_bit(offset + 100);
+                // The prefix must stay intact, because it is used to locate the value.
+                let offset_past_prefix = offset + 100;
+                flip_bit(offset_past_prefix);
             }
         }
         true
@@ -110,19 +124,18 @@ pub(super) fn damaged_keys(
         .filter(|(path, file)| after.get(*path) != Some(*file))
     {
         let offsets: BTreeMap<_, _> = find_value_prefixes(file).collect();
-        // A large value that is not found in this file is in another one.
         let is_damaged = |value: &[u8]| {
-            offsets.get(&value[..VALUE_PREFIX_BYTES]).map_or(
-                value.len() < LARGE_VALUE_BYTES,
-                |offset| {
-                    let block_range = offset.saturating_sub(BLOCK_BYTES)
-                        ..file.len().min(offset + value.len() + BLOCK_BYTES);
-                    after
-                        .get(path)
-                        .and_then(|current| current.get(block_range.clone()))
-                        != file.get(block_range)
-                },
-            )
+            let Some(&offset) = offsets.get(&value[..VALUE_PREFIX_BYTES]) else {
+                // A large value that is not found in this file is in another one.
+                return value.len() < LARGE_VALUE_BYTES;
+            };
+            let block_start = offset.saturating_sub(BLOCK_BYTES);
+            let block_end = file.len().min(offset + value.len() + BLOCK_BYTES);
+            let block_before = file.get(block_start..block_end);
+            let block_after = after
+                .get(path)
+                .and_then(|current| current.get(block_start..block_end));
+            block_after != block_before
         };
 
         let keys = ledger

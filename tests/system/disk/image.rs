@@ -46,14 +46,14 @@ impl DirImage {
     pub(super) fn restore(&self, dir: &Path) {
         remove_path(dir);
         fs::create_dir(dir).unwrap();
-        self.restore_part(Path::new(""), dir);
+        self.restore_subtree(Path::new(""), dir);
     }
 
-    /// Writes the file or directory `part` of the copy to `destination`. An empty `part` selects
-    /// all entries, and `destination` must then be an empty directory.
-    pub(super) fn restore_part(&self, part: &Path, destination: &Path) {
+    /// Writes the file or directory `subtree` of the copy to `destination`. An empty `subtree`
+    /// selects all entries, and `destination` must then be an empty directory.
+    pub(super) fn restore_subtree(&self, subtree: &Path, destination: &Path) {
         for (path, entry) in &self.0 {
-            let Ok(relative) = path.strip_prefix(part) else {
+            let Ok(relative) = path.strip_prefix(subtree) else {
                 continue;
             };
             // `join` would append a slash if `relative` is empty.
@@ -88,7 +88,7 @@ fn read_entry(path: &Path) -> Entry {
     }
 }
 
-/// A file without the zeros at its end. It is empty if it is missing.
+/// Reads a file without its trailing zeros. A missing file counts as empty.
 pub(super) fn read_used_bytes(path: &Path) -> Vec<u8> {
     let mut bytes = fs::read(path).unwrap_or_default();
     while bytes.ends_with(&[0; PAGE_BYTES]) {
@@ -98,7 +98,8 @@ pub(super) fn read_used_bytes(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Everything below a directory, which a node may be changing, relative to it and in order.
+/// The sorted, relative paths of everything below `dir`. Errors are ignored, because a running node
+/// may be changing the directory.
 pub(super) fn list_recursively(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -114,7 +115,7 @@ pub(super) fn list_recursively(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// The contents of all value files, also of stores that were set aside.
+/// The contents of all value files, including those of damaged stores that a node has moved aside.
 pub(super) fn read_value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = list_recursively(dir).into_iter();
     let paths = paths.filter(|path| path.to_string_lossy().contains(".values"));

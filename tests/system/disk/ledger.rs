@@ -15,6 +15,8 @@ const VALUE_MARKER: u8 = 0xa5;
 pub(super) const VALUE_PREFIX_BYTES: usize = 16;
 /// A value of this size has a block to itself.
 pub(super) const LARGE_VALUE_BYTES: usize = 9000;
+const MEDIUM_VALUE_BYTES: usize = 700;
+const SMALL_VALUE_BYTES: usize = 40;
 const NO_LEASE: i64 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,41 +51,59 @@ pub(super) type Contents = BTreeMap<Item, ItemState>;
 pub(super) struct Ledger {
     /// The states that each item may have: one after an acknowledged write, and one more for each
     /// write without a response. `None` means that the item does not exist.
-    allowed: BTreeMap<Item, Vec<Option<ItemState>>>,
-    /// The number of writes that `write` has attempted.
-    steps: i64,
+    allowed_states: BTreeMap<Item, Vec<Option<ItemState>>>,
+    attempted_writes: i64,
 }
 
 impl Ledger {
-    /// Does the next writes of an endless sequence. It may be cancelled.
+    /// Makes the next `count` writes of a fixed, endless sequence. The future is safe to cancel.
     pub(super) async fn write(&mut self, client: &Client, count: usize) -> Result<(), Error> {
         for _ in 0..count {
-            self.steps += 1;
-            let step = self.steps;
-            let key = |steps_back: i64| format!("key-{:04}", step - steps_back);
-            // A write without an answer may still happen, so nothing builds on it.
-            let exists =
-                |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
+            self.attempted_writes += 1;
+            let step = self.attempted_writes;
+            let key_of_step = |step: i64| format!("key-{step:04}");
+            let new_key = key_of_step(step);
+            let old_key = key_of_step(step - 13);
+            let previous_lease = step - 1;
+            // The outcome of a write without a response is unknown, so no later write relies on it.
+            let certainly_exists = |item| {
+                matches!(
+                    self.allowed_states.get(&item).map(Vec::as_slice),
+                    Some([Some(_)])
+                )
+            };
 
             // Each cycle of ten steps grants a lease, attaches a key to it, adds a user, overwrites
             // one large value of the previous cycle and deletes another. The other steps write
             // large values.
             match step % 10 {
                 1 => self.grant_lease(client, step).await?,
-                2 if exists(Item::Lease(step - 1)) => {
-                    self.put(client, key(0), random_value(step, 40), step - 1)
-                        .await?
+                2 if certainly_exists(Item::Lease(previous_lease)) => {
+                    self.put(
+                        client,
+                        new_key,
+                        random_value(step, SMALL_VALUE_BYTES),
+                        previous_lease,
+                    )
+                    .await?
                 }
                 4 => self.add_user(client, format!("user-{step}")).await?,
-                6 if exists(Item::Key(key(13))) => {
-                    self.put(client, key(13), random_value(step, 700), NO_LEASE)
-                        .await?
+                6 if certainly_exists(Item::Key(old_key.clone())) => {
+                    self.put(
+                        client,
+                        old_key,
+                        random_value(step, MEDIUM_VALUE_BYTES),
+                        NO_LEASE,
+                    )
+                    .await?
                 }
-                8 if exists(Item::Key(key(13))) => self.delete(client, key(13)).await?,
+                8 if certainly_exists(Item::Key(old_key.clone())) => {
+                    self.delete(client, old_key).await?
+                }
                 _ => {
                     self.put(
                         client,
-                        key(0),
+                        new_key,
                         random_value(step, LARGE_VALUE_BYTES),
                         NO_LEASE,
                     )
@@ -161,14 +181,17 @@ impl Ledger {
         item: Item,
         state: Option<ItemState>,
     ) -> &mut Vec<Option<ItemState>> {
-        let allowed = self.allowed.entry(item).or_insert_with(|| vec![None]);
+        let allowed = self
+            .allowed_states
+            .entry(item)
+            .or_insert_with(|| vec![None]);
         allowed.push(state);
         allowed
     }
 
     /// The items that are missing, have another state, or should not exist.
     pub(super) fn differences(&self, actual: &Contents) -> BTreeSet<Item> {
-        let items = self.allowed.keys().chain(actual.keys());
+        let items = self.allowed_states.keys().chain(actual.keys());
         items
             .filter(|item| !self.is_allowed(item, actual.get(*item)))
             .cloned()
@@ -176,22 +199,23 @@ impl Ledger {
     }
 
     fn is_allowed(&self, item: &Item, actual: Option<&ItemState>) -> bool {
-        let mut allowed = self.allowed.get(item).into_iter().flatten();
+        let mut allowed = self.allowed_states.get(item).into_iter().flatten();
         allowed.any(|state| match (state, actual) {
             (Some(state), Some(actual)) => state.allows(actual),
             (state, actual) => state.is_none() && actual.is_none(),
         })
     }
 
+    /// Allows any revision for the keys written so far.
     pub(super) fn forget_revisions(&mut self) {
-        for state in self.allowed.values_mut().flatten().flatten() {
+        for state in self.allowed_states.values_mut().flatten().flatten() {
             state.revision = None;
         }
     }
 
     /// The large values that are known to be current.
     pub(super) fn large_values(&self) -> impl Iterator<Item = &[u8]> {
-        self.allowed
+        self.allowed_states
             .values()
             .filter_map(|allowed| match allowed.as_slice() {
                 [Some(state)] if state.value.len() == LARGE_VALUE_BYTES => Some(&*state.value),
@@ -199,9 +223,9 @@ impl Ledger {
             })
     }
 
-    /// Each key with its last value, unless it was deleted.
+    /// Each key that was written, with its last value, or `None` if it was deleted.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
-        self.allowed
+        self.allowed_states
             .iter()
             .filter_map(|(item, allowed)| match item {
                 Item::Key(key) => Some((
@@ -220,10 +244,14 @@ pub(super) async fn read_all(client: &Client) -> Result<Contents, Error> {
     Ok(contents)
 }
 
-pub(super) async fn read_keys(client: &Client, key: &str, end: &str) -> Result<Contents, Error> {
+pub(super) async fn read_keys(
+    client: &Client,
+    key: &str,
+    range_end: &str,
+) -> Result<Contents, Error> {
     let request = RangeRequest {
         key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
+        range_end: range_end.to_owned().into(),
         ..Default::default()
     };
 
@@ -262,5 +290,5 @@ pub(super) fn random_value(seed: i64, length: usize) -> Bytes {
 pub(super) fn find_value_prefixes(file: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
     file.windows(VALUE_PREFIX_BYTES)
         .zip(0..)
-        .filter(|(head, _)| head[0] == VALUE_MARKER)
+        .filter(|(prefix, _)| prefix[0] == VALUE_MARKER)
 }

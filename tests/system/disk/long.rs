@@ -40,13 +40,14 @@ impl Case {
     /// Orders the cases so that a sweep that is cut short has covered as many kinds of operations
     /// as possible. Repetitions of an operation come later, and those of reads much later.
     fn sort_key(&self) -> (usize, usize) {
-        let nth = match &self.kind {
-            // Kills apply only to operations that change files, so the next arm has the reads.
-            CaseKind::Operation(_, point) if Fault::Kill.applies_to(&point.operation) => point.nth,
+        // Kills apply only to operations that change files.
+        let changes_files = |point: &Point| Fault::Kill.applies_to(&point.operation);
+        let rank = match &self.kind {
+            CaseKind::Operation(_, point) if changes_files(point) => point.nth,
             CaseKind::Operation(_, point) => point.nth.pow(3),
             CaseKind::Damage(_) => 1,
         };
-        (nth, seeded_random(self.name()))
+        (rank, seeded_random(self.name()))
     }
 
     async fn run(&self, fixture: &mut SweepFixture) -> CaseResult<Outcome> {
@@ -54,13 +55,13 @@ impl Case {
             CaseKind::Operation(phase, point) => {
                 // The second fault hits the next start, which has about this many operations.
                 // Only I/O errors also apply to reads.
-                let operations = if point.fault == Fault::Io { 200 } else { 30 };
+                let startup_operation_count = if point.fault == Fault::Io { 200 } else { 30 };
                 let (any_operation, any_file) = ("*", "*");
                 let second_fault = Point::new(
                     point.fault,
                     any_operation,
                     any_file,
-                    1 + seeded_random(self.name()) % operations,
+                    1 + seeded_random(self.name()) % startup_operation_count,
                 );
                 // `None` selects the default waits, which are short because a fault may never
                 // occur.
@@ -86,12 +87,12 @@ fn filter_pattern(name: &str) -> Regex {
 
 async fn list_cases(fixture: &mut SweepFixture) -> Vec<Case> {
     let cluster_size = fixture.sweep_cluster.all_nodes().len();
-    let groups = filter_pattern("GROUPS");
+    let group_filter = filter_pattern("GROUPS");
     let mut cases = Vec::new();
 
     for phase in Phase::all(cluster_size) {
         let group = format!("{cluster_size}/{phase:?}");
-        if groups.is_match(&group) {
+        if group_filter.is_match(&group) {
             let points = Box::pin(operations::discover_fault_points(fixture, phase))
                 .await
                 .expect(&group);
@@ -107,7 +108,7 @@ async fn list_cases(fixture: &mut SweepFixture) -> Vec<Case> {
 
     for node_state in [NodeState::Stopped, NodeState::Killed, NodeState::Running] {
         let group = format!("{cluster_size}/Damage{node_state:?}");
-        if groups.is_match(&group) {
+        if group_filter.is_match(&group) {
             let damages = damage::list_cases(fixture, node_state).await.expect(&group);
             cases.extend(damages.into_iter().map(|damage| Case {
                 cluster_size,
@@ -119,7 +120,7 @@ async fn list_cases(fixture: &mut SweepFixture) -> Vec<Case> {
     cases
 }
 
-/// What the jobs share.
+/// The state shared by the concurrent jobs, each of which runs cases on clusters of its own.
 struct Sweep {
     /// The cases that have not run yet. The next one is at the end.
     pending: RefCell<Vec<Case>>,
@@ -177,12 +178,13 @@ impl Sweep {
 #[tokio::test]
 #[ignore = "takes hours"]
 async fn every_case() {
-    let mut jobs: Vec<_> = (0..sweep_env_var("JOBS").unwrap_or(4))
-        .map(|_| [1, 3].map(SweepFixture::new))
+    let cluster_sizes = [1, 3];
+    let mut fixtures_per_job: Vec<_> = (0..sweep_env_var("JOBS").unwrap_or(4))
+        .map(|_| cluster_sizes.map(SweepFixture::new))
         .collect();
 
     let mut pending = Vec::new();
-    for fixture in &mut jobs[0] {
+    for fixture in &mut fixtures_per_job[0] {
         pending.extend(list_cases(fixture).await);
     }
     let case_filter = filter_pattern("CASES");
@@ -196,7 +198,12 @@ async fn every_case() {
         deadline: sweep_env_var("SECONDS")
             .map(|seconds| Instant::now() + Duration::from_secs(seconds)),
     };
-    futures::future::join_all(jobs.into_iter().map(|fixtures| sweep.run_cases(fixtures))).await;
+    futures::future::join_all(
+        fixtures_per_job
+            .into_iter()
+            .map(|fixtures| sweep.run_cases(fixtures)),
+    )
+    .await;
 
     let summary = sweep.summary.take();
     println!("{summary}; {} not run", sweep.pending.take().len());

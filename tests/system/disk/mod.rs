@@ -46,7 +46,7 @@ enum Outcome {
 /// The error says which guarantee was violated.
 type CaseResult<T = ()> = Result<T, String>;
 
-/// The variable `QUORATE_SWEEP_NAME`.
+/// Parses the environment variable `QUORATE_SWEEP_{name}`. `None` if it is not set.
 fn sweep_env_var<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(format!("QUORATE_SWEEP_{name}")).ok()?;
     Some(
@@ -55,7 +55,7 @@ fn sweep_env_var<T: std::str::FromStr>(name: &str) -> Option<T> {
     )
 }
 
-/// A random number that depends only on the subject and the seed.
+/// A random number that depends only on `subject` and `QUORATE_SWEEP_SEED`.
 fn seeded_random(subject: impl std::hash::Hash) -> usize {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
     BuildHasherDefault::<DefaultHasher>::default().hash_one((sweep_env_var::<u64>("SEED"), subject))

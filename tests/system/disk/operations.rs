@@ -18,13 +18,13 @@ use super::{CaseResult, Outcome};
 /// How long after the end of a phase a file operation still counts as part of it. This covers the
 /// next commit of the store, which comes within a second.
 const GRACE_PERIOD: Duration = Duration::from_millis(1200);
-/// How long a fault lasts, during which the other members can reach it too. No verdict depends on
-/// it.
+/// How long a fault stays active after it first occurs, so that the other members can reach it too.
+/// No check depends on this duration.
 const FAULT_DURATION: Duration = Duration::from_millis(400);
 /// How often a running case checks whether its fault has occurred.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs a phase without a fault, and returns all points that it has passed.
+/// Runs a phase without a fault, and returns a point for each fault that its operations can have.
 pub(super) async fn discover_fault_points(
     fixture: &mut SweepFixture,
     phase: Phase,
@@ -33,9 +33,10 @@ pub(super) async fn discover_fault_points(
     let sweep_cluster = &mut fixture.sweep_cluster;
     let disk = sweep_cluster.disks[phase.faulty_nodes(sweep_cluster)[0]].clone();
 
-    // Operations count from 1, so this only lists them.
+    // Operations count from 1, so this fault never occurs, and the disk only records them.
     let nth = 0;
-    disk.fail_at(&Point::new(Fault::Io, "*", "*", nth));
+    let (any_operation, any_file) = ("*", "*");
+    disk.fail_at(&Point::new(Fault::Io, any_operation, any_file, nth));
     phase.run(sweep_cluster).await?;
     sleep(GRACE_PERIOD).await;
     sweep_cluster.kill(&sweep_cluster.all_nodes());
@@ -87,7 +88,7 @@ pub(super) async fn run(
     .await?;
     // After a kill or a stop, the nodes are not expected to keep serving.
     if point.fault != Fault::Kill && phase != Phase::Stop {
-        check_after_error(sweep_cluster)
+        check_without_restart(sweep_cluster)
             .await
             .map_err(|error| format!("without a restart, {error}"))?;
     }
@@ -102,6 +103,7 @@ pub(super) async fn run(
         .await
         .is_err();
 
+    // Inject the second fault while the nodes recover from the first.
     sweep_cluster.kill(&faulty_nodes);
     let second_fault = run_with_fault(
         &disks,
@@ -138,7 +140,6 @@ async fn run_with_fault(
         disk.fail_at(point);
     }
 
-    // `hit` returns the operation that a disk has made fail, if any.
     let failed_operation = || disks.iter().find_map(FaultyDisk::hit);
     let wait_for_fault = async || {
         while failed_operation().is_none() {
@@ -146,6 +147,7 @@ async fn run_with_fault(
         }
     };
 
+    // The work may never finish after a fault, so it is cancelled shortly after one.
     let result = tokio::select! {
         biased;
         result = Box::pin(work) => result,
@@ -163,9 +165,9 @@ async fn run_with_fault(
     Ok(failed_operation())
 }
 
-/// After an error, a node may exit. If none does, they must work again, and what they acknowledge
-/// must last although the log is purged.
-async fn check_after_error(sweep_cluster: &mut SweepCluster) -> CaseResult {
+/// After an I/O error, a node may exit. If none does, they must all serve again, and acknowledged
+/// writes must survive a purge of the log.
+async fn check_without_restart(sweep_cluster: &mut SweepCluster) -> CaseResult {
     if sweep_cluster.cluster.running() != sweep_cluster.all_nodes() {
         return Ok(());
     }
@@ -180,7 +182,8 @@ async fn check_after_error(sweep_cluster: &mut SweepCluster) -> CaseResult {
     match Box::pin(check).await {
         Ok(Some(mismatch)) => Err(mismatch),
         Err(error) if sweep_cluster.cluster.running() == sweep_cluster.all_nodes() => Err(error),
-        // Either the check has passed, or it has failed because a node has exited, which it may.
+        // Either the check has passed, or it has failed because a node has exited, which is
+        // allowed.
         _ => Ok(()),
     }
 }

@@ -9,7 +9,9 @@ use kv_proto::etcdserverpb::CompactionRequest;
 use super::CaseResult;
 use super::image::{list_recursively, read_value_files, remove_path};
 use super::ledger::find_value_prefixes;
-use super::prepared::{BaseState, SweepFixture, index_marker_key, write_padding};
+use super::prepared::{
+    BaseState, LAGGING_NODE, SweepFixture, UP_TO_DATE_NODES, index_marker_key, write_padding,
+};
 use super::rig::{SweepCluster, error_text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +51,13 @@ impl Phase {
     /// `Install`, it is only the member that receives the snapshot.
     pub(super) fn faulty_nodes(self, sweep_cluster: &SweepCluster) -> Vec<usize> {
         if self == Phase::Install {
-            vec![2]
+            vec![LAGGING_NODE]
         } else {
             sweep_cluster.all_nodes()
         }
     }
 
-    /// Does what comes before the phase.
+    /// Resets the cluster to the state in which the phase begins.
     pub(super) async fn prepare(self, fixture: &mut SweepFixture) -> CaseResult {
         let base = match self {
             Phase::Start | Phase::Flush | Phase::Compact | Phase::Stop => BaseState::Killed,
@@ -69,8 +71,8 @@ impl Phase {
 
         let sweep_cluster = &mut fixture.sweep_cluster;
         match self {
-            // `run` starts the nodes for these phases. The format changes by itself after a start,
-            // so a fault that is set afterwards could miss the change.
+            // `run` starts the nodes for these phases. The format is upgraded automatically after a
+            // start, so a fault that is set afterwards could miss the upgrade.
             Phase::Start | Phase::Format => {}
             Phase::NoManifest => {
                 let dir = sweep_cluster.cluster.dir();
@@ -81,13 +83,13 @@ impl Phase {
                     remove_path(&dir.join(path));
                 }
             }
-            Phase::Install => sweep_cluster.start(&[0, 1]),
+            Phase::Install => sweep_cluster.start(&UP_TO_DATE_NODES),
             _ => sweep_cluster.start(&sweep_cluster.all_nodes()),
         }
         sweep_cluster.wait_until_ready().await
     }
 
-    /// Does the work, and fails unless it is seen to be done. It may be cancelled.
+    /// Triggers the activity, and waits until it has completed. The future is safe to cancel.
     pub(super) async fn run(self, sweep_cluster: &mut SweepCluster) -> CaseResult {
         let faulty_nodes = self.faulty_nodes(sweep_cluster);
         match self {
@@ -106,8 +108,8 @@ impl Phase {
                 let writes_for_snapshot = 12;
                 sweep_cluster.write(writes_for_snapshot).await
             }
-            Phase::Compact | Phase::Recompress => compact(sweep_cluster).await,
-            Phase::SaveIndex => save_index(sweep_cluster).await,
+            Phase::Compact | Phase::Recompress => compact_and_defragment(sweep_cluster).await,
+            Phase::SaveIndex => trigger_index_save(sweep_cluster).await,
             Phase::Stop => {
                 sweep_cluster.stop().await;
                 Ok(())
@@ -135,7 +137,7 @@ async fn start_and_wait_for_log(
     sweep_cluster.wait_until_ready().await
 }
 
-async fn compact(sweep_cluster: &mut SweepCluster) -> CaseResult {
+async fn compact_and_defragment(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let client = sweep_cluster.long_timeout_client();
     let revision = client
         .status(sweep_cluster.url(0))
@@ -162,7 +164,7 @@ async fn compact(sweep_cluster: &mut SweepCluster) -> CaseResult {
         .try_for_each(|response| response.map(drop).map_err(error_text))
 }
 
-async fn save_index(sweep_cluster: &mut SweepCluster) -> CaseResult {
+async fn trigger_index_save(sweep_cluster: &mut SweepCluster) -> CaseResult {
     // A saved index contains this key, so each node that saves one adds an occurrence of the key to
     // its value files.
     let marker = index_marker_key();

@@ -18,6 +18,14 @@ use super::ledger::{Ledger, random_value};
 use super::rig::{SweepCluster, error_text};
 
 const FORMAT_3_FLAG: &str = "--compatible-with=0.1.1";
+/// The node that misses the writes of [`BaseState::Behind`], and the nodes that receive them.
+pub(super) const LAGGING_NODE: usize = 2;
+pub(super) const UP_TO_DATE_NODES: [usize; 2] = [0, 1];
+
+// Seeds for `random_value`. They differ from the ledger's own seeds, which count its writes from 1.
+const INDEX_MARKER_SEED: i64 = -1;
+const COMMON_PREFIX_SEED: i64 = -2;
+const FIRST_SUFFIX_SEED: i64 = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BaseState {
@@ -32,9 +40,9 @@ pub(super) enum BaseState {
     Format3,
     /// The last member needs entries that the others have purged.
     Behind,
-    /// There is a dictionary, which was learned from values that are deleted.
+    /// The store has a compression dictionary, trained on values of which some are now deleted.
     Compressed,
-    /// A few MiB short of what makes a node save its index of keys.
+    /// A few more MiB of writes will make a node save its index of keys.
     Large,
 }
 
@@ -120,7 +128,7 @@ impl SweepFixture {
 async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResult {
     sweep_cluster.set_flag(FORMAT_3_FLAG, base == BaseState::Format3);
     let nodes = if base == BaseState::Behind {
-        vec![0, 1]
+        UP_TO_DATE_NODES.to_vec()
     } else {
         sweep_cluster.all_nodes()
     };
@@ -137,17 +145,16 @@ async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResu
         }
         BaseState::Compressed => write_compressible_values(sweep_cluster).await?,
         BaseState::Large => {
-            put_unchecked(sweep_cluster, index_marker_key(), Bytes::new()).await?;
+            put_without_ledger(sweep_cluster, index_marker_key(), Bytes::new()).await?;
             let mib_just_short_of_index_save = 235;
             write_padding(sweep_cluster, mib_just_short_of_index_save).await?;
         }
         _ => {}
     }
 
-    sweep_cluster
-        .write(if base == BaseState::Older { 10 } else { 35 })
-        .await?;
-    // Afterwards, all members have applied everything.
+    let write_count = if base == BaseState::Older { 10 } else { 35 };
+    sweep_cluster.write(write_count).await?;
+    // This reads from every running member, so it also waits until they have applied all writes.
     if let Some(mismatch) = sweep_cluster.find_mismatch().await? {
         return Err(mismatch);
     }
@@ -167,20 +174,20 @@ async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResu
 /// several attempts, because a leader postpones a purge while it tries to send those entries.
 async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let log_opened_pattern = Regex::new(r"log opened .*entries=(\d+)").unwrap();
+    // A node reports the number of entries in its Raft log when it starts.
     let check_logs_purged = async |sweep_cluster: &mut SweepCluster| {
         sweep_cluster.stop().await;
-        sweep_cluster.start(&[0, 1]);
+        sweep_cluster.start(&UP_TO_DATE_NODES);
         sweep_cluster.wait_until_ready().await?;
 
         // The last member has missed at least 35 writes, so a log this short lacks some of them.
-        let is_short = |index: usize| {
-            let log = sweep_cluster.cluster.nodes[index].log();
-            log_opened_pattern.captures_iter(&log).last().unwrap()[1]
-                .parse::<usize>()
-                .unwrap()
-                < 30
+        let is_log_purged = |index: usize| {
+            let output = sweep_cluster.cluster.nodes[index].log();
+            let latest_start = log_opened_pattern.captures_iter(&output).last().unwrap();
+            let entry_count: usize = latest_start[1].parse().unwrap();
+            entry_count < 30
         };
-        if is_short(0) && is_short(1) {
+        if UP_TO_DATE_NODES.into_iter().all(is_log_purged) {
             return Ok(());
         }
 
@@ -197,7 +204,9 @@ async fn write_compressible_values(sweep_cluster: &mut SweepCluster) -> CaseResu
     let no_lease = 0;
     let key = |number| format!("key-text-{number}");
     for number in 0..400 {
-        let value = [random_value(-2, 3000), random_value(1000 + number, 50)].concat();
+        let common_prefix = random_value(COMMON_PREFIX_SEED, 3000);
+        let unique_suffix = random_value(FIRST_SUFFIX_SEED + number, 50);
+        let value = [common_prefix, unique_suffix].concat();
         sweep_cluster
             .ledger
             .put(&client, key(number), value.into(), no_lease)
@@ -218,22 +227,26 @@ async fn write_compressible_values(sweep_cluster: &mut SweepCluster) -> CaseResu
 /// A key of [`BaseState::Large`]. Another copy of it in the value files shows that the index of
 /// keys was saved.
 pub(super) fn index_marker_key() -> Bytes {
-    random_value(-1, 30_000)
+    random_value(INDEX_MARKER_SEED, 30_000)
 }
 
-/// Writes zeros, which take next to no space.
+/// Writes values of zeros, which count as written bytes but compress to almost nothing.
 pub(super) async fn write_padding(
     sweep_cluster: &mut SweepCluster,
     mebibytes: usize,
 ) -> CaseResult {
     for _ in 0..mebibytes {
-        put_unchecked(sweep_cluster, "ballast".into(), vec![0; 1 << 20].into()).await?;
+        put_without_ledger(sweep_cluster, "ballast".into(), vec![0; 1 << 20].into()).await?;
     }
     Ok(())
 }
 
 /// Writes a key without recording it in the ledger, so that no check reads it.
-async fn put_unchecked(sweep_cluster: &mut SweepCluster, key: Bytes, value: Bytes) -> CaseResult {
+async fn put_without_ledger(
+    sweep_cluster: &mut SweepCluster,
+    key: Bytes,
+    value: Bytes,
+) -> CaseResult {
     let request = put_request(key, value);
     let client = sweep_cluster.long_timeout_client();
     sweep_cluster

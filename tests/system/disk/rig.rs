@@ -13,8 +13,7 @@ use quorate_harness::{Cluster, FaultyDisk, Launcher, Wait, quorate_path};
 use super::ledger::{Ledger, read_all};
 use super::{CaseResult, sweep_env_var};
 
-/// The program under test.
-pub(super) fn binary() -> PathBuf {
+pub(super) fn binary_under_test() -> PathBuf {
     sweep_env_var("BINARY").unwrap_or_else(|| quorate_path().into())
 }
 
@@ -47,7 +46,7 @@ impl SweepCluster {
             .flags(flags)
             .prepare();
         for node in &mut cluster.nodes {
-            node.program().binary = binary();
+            node.program().binary = binary_under_test();
         }
 
         SweepCluster {
@@ -101,7 +100,7 @@ impl SweepCluster {
         self.cluster.nodes[index].is_alive()
     }
 
-    /// Starts those of the nodes that do not run.
+    /// Starts each of `nodes` that is not running.
     pub(super) fn start(&mut self, nodes: &[usize]) {
         for &index in nodes {
             if !self.is_alive(index) {
@@ -118,6 +117,7 @@ impl SweepCluster {
         }
     }
 
+    /// Stops all nodes cleanly.
     pub(super) async fn stop(&mut self) {
         let running = self
             .cluster
@@ -128,7 +128,7 @@ impl SweepCluster {
     }
 
     /// Fails if a node that was started has ended.
-    pub(super) fn check_alive(&mut self) -> CaseResult {
+    pub(super) fn check_no_node_exited(&mut self) -> CaseResult {
         for index in self.cluster.running() {
             if !self.is_alive(index) {
                 let log = self.cluster.nodes[index].log();
@@ -150,9 +150,10 @@ impl SweepCluster {
     ) -> CaseResult<T> {
         let wait = Wait::new(description, step_timeout());
         loop {
-            self.check_alive()?;
+            self.check_no_node_exited()?;
             match attempt(self).await {
                 Ok(result) => return Ok(result),
+                // `pause` sleeps before the next attempt, or fails with this error at the deadline.
                 Err(error) => wait.pause(error).await?,
             }
         }
@@ -187,13 +188,13 @@ impl SweepCluster {
             .text()
             .await?;
 
-        let mut times = page
+        let mut error_times = page
             .lines()
             .filter_map(|line| line.strip_prefix("quorate_disk_last_error_timestamp_seconds "));
-        Ok(times.any(|time| time != "0"))
+        Ok(error_times.any(|time| time != "0"))
     }
 
-    /// Writes until so many writes are acknowledged. An election may leave some without an answer.
+    /// Writes until `count` writes are acknowledged. An election may leave some without a response.
     pub(super) async fn write(&mut self, count: usize) -> CaseResult {
         let client = self.cluster.client_of(self.cluster.running());
         let writes_per_attempt = 1;
@@ -232,8 +233,8 @@ impl SweepCluster {
         Ok(None)
     }
 
-    /// The nodes that were started have everything, accept a write, report no error, and can read
-    /// the same history.
+    /// Checks that the started nodes agree with the ledger, accept a write, report no error, and
+    /// have the same hash.
     pub(super) async fn verify(&mut self) -> CaseResult {
         if let Some(mismatch) = self.find_mismatch().await? {
             return Err(mismatch);
@@ -288,9 +289,11 @@ impl SweepCluster {
 /// Prefers `/dev/shm`, where syncs cost nothing; no fault here depends on them. It must have more
 /// than 4 GiB free, which is often not the case in a container.
 fn fast_temp_dir() -> PathBuf {
-    let memory = Path::new("/dev/shm");
-    if rustix::fs::statvfs(memory).is_ok_and(|stats| stats.f_bavail * stats.f_frsize > 4 << 30) {
-        return memory.canonicalize().unwrap();
+    let shared_memory = Path::new("/dev/shm");
+    if rustix::fs::statvfs(shared_memory)
+        .is_ok_and(|stats| stats.f_bavail * stats.f_frsize > 4 << 30)
+    {
+        return shared_memory.canonicalize().unwrap();
     }
     std::env::temp_dir().canonicalize().unwrap()
 }

@@ -12,14 +12,14 @@ use serde_json::Value;
 
 use super::image::{DirImage, remove_path};
 use super::ledger::{Item, read_all};
-use super::rig::{SweepCluster, binary, error_text, step_timeout};
+use super::rig::{SweepCluster, binary_under_test, error_text, step_timeout};
 use super::{CaseResult, Outcome};
 
 const EXIT_COMPLETE: i32 = 0;
 const EXIT_PARTIAL: i32 = 3;
 
-/// Salvages and restores the directory. Only damaged keys may differ then, and only if `salvage`
-/// has said so.
+/// Salvages and restores the directory. Afterwards, only `damaged` keys may differ from the ledger,
+/// and only if `salvage` has reported their loss.
 pub(super) async fn salvage_and_verify(
     sweep_cluster: &mut SweepCluster,
     damaged: &BTreeSet<Item>,
@@ -28,14 +28,14 @@ pub(super) async fn salvage_and_verify(
     let dir = sweep_cluster.cluster.dir();
     remove_path(&dir.join("salvaged.db"));
 
-    let before = DirImage::capture(&data_dir);
+    let image_before = DirImage::capture(&data_dir);
     let (code, report) = run_quorate(
         dir,
         &["salvage", "n1", "--to=salvaged.db", "--write-out=json"],
         &[EXIT_COMPLETE, EXIT_PARTIAL],
     )
     .await?;
-    if DirImage::capture(&data_dir) != before {
+    if DirImage::capture(&data_dir) != image_before {
         return Err(error_text("salvage has changed the directory"));
     }
 
@@ -53,8 +53,8 @@ pub(super) async fn salvage_and_verify(
         .await
         .map_err(error_text)?;
     if code == EXIT_PARTIAL {
-        // Replayed from the log, the deletion of a lost key takes no revision, so later writes get
-        // lower ones.
+        // When the log is replayed, the deletion of a lost key deletes nothing and so does not
+        // advance the revision. Later writes then get lower revisions than they had.
         sweep_cluster.ledger.forget_revisions();
     }
 
@@ -104,9 +104,13 @@ fn is_loss_reported(report: &Value, item: &Item, is_restored: bool) -> bool {
     }
 }
 
-/// Runs a command that must end with one of the codes. Returns the code and the output.
-async fn run_quorate(dir: &Path, args: &[&str], codes: &[i32]) -> CaseResult<(i32, String)> {
-    let mut command = tokio::process::Command::new(binary());
+/// Runs a command that must exit with one of `allowed_codes`. Returns the code and its stdout.
+async fn run_quorate(
+    dir: &Path,
+    args: &[&str],
+    allowed_codes: &[i32],
+) -> CaseResult<(i32, String)> {
+    let mut command = tokio::process::Command::new(binary_under_test());
     command
         .args(args)
         .current_dir(dir)
@@ -117,7 +121,7 @@ async fn run_quorate(dir: &Path, args: &[&str], codes: &[i32]) -> CaseResult<(i3
     let output = output.map_err(|_| format!("{args:?} hangs"))?.unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
     match output.status.code() {
-        Some(code) if codes.contains(&code) => Ok((code, report)),
+        Some(code) if allowed_codes.contains(&code) => Ok((code, report)),
         _ => Err(format!("{args:?} fails: {output:?}")),
     }
 }

@@ -3,23 +3,28 @@
 //! A sweep tries one disk fault after another on real nodes. A `Phase` is what the nodes do
 //! meanwhile, such as installing a snapshot, and a `Point` is the file operation that fails.
 //!
-//! `Corruption::Bit` and `Truncated` take a position in thousandths of the file. `Value` flips a
-//! bit in the stored value with that number, and `Older` replaces the file with an earlier copy.
+//! `Corruption::Bit` flips a bit at a position in the file, `Value` flips one in the stored value
+//! with that index, and `Older` replaces the file with an earlier copy.
 
 use quorate_harness::{Fault, Point};
 
 use super::damage::{self, CorruptionCase, LOG_FILE, NodeState, VALUE_FILE};
-use super::harm::Corruption;
+use super::harm::{Corruption, FILE_MIDDLE_PERMILLE, FILE_START_PERMILLE};
 use super::phase::Phase;
 use super::prepared::SweepFixture;
 use super::rig::step_timeout;
 use super::{Outcome, operations};
 
-const SLED: &str = "store/generation-N/index-N/db";
-const SLED_SNAPSHOT: &str = "store/generation-N/index-N/snap.N.generating";
-const COMPLETE: &str = "store/generation-N/index-N/COMPLETE";
-const MANIFEST: &str = "store/generation-N/MANIFEST";
-const CURRENT: &str = "store/CURRENT";
+// Paths in a data directory, with `N` in place of each number.
+const SLED_FILE: &str = "store/generation-N/index-N/db";
+const SLED_SNAPSHOT_FILE: &str = "store/generation-N/index-N/snap.N.generating";
+const COMPLETE_MARKER_FILE: &str = "store/generation-N/index-N/COMPLETE";
+const MANIFEST_FILE: &str = "store/generation-N/MANIFEST";
+const CURRENT_GENERATION_FILE: &str = "store/CURRENT";
+
+const SINGLE_NODE: usize = 1;
+const THREE_NODES: usize = 3;
+const LARGE_VALUE_INDEX: usize = 12;
 
 async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &str, &str)]) {
     let mut fixture = SweepFixture::new(cluster_size);
@@ -63,38 +68,57 @@ async fn assert_survives_corruption(
 #[tokio::test]
 async fn a_single_node_loses_nothing_to_failed_operations() {
     let cases = [
-        (Phase::Start, Fault::Kill, "write", SLED_SNAPSHOT),
-        (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
+        (Phase::Start, Fault::Kill, "write", SLED_SNAPSHOT_FILE),
+        (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT_FILE),
         (Phase::Start, Fault::Io, "stat", VALUE_FILE),
         (Phase::Start, Fault::Io, "read", "identity.copy"),
         (Phase::Flush, Fault::Io, "stat", "store.reserve"),
         (Phase::Flush, Fault::Full, "write", VALUE_FILE),
-        (Phase::Flush, Fault::Io, "sync", MANIFEST),
+        (Phase::Flush, Fault::Io, "sync", MANIFEST_FILE),
         (Phase::Compact, Fault::Kill, "remove", VALUE_FILE),
-        (Phase::Format, Fault::Kill, "rename", CURRENT),
-        (Phase::NoManifest, Fault::Kill, "rename", MANIFEST),
+        (
+            Phase::Format,
+            Fault::Kill,
+            "rename",
+            CURRENT_GENERATION_FILE,
+        ),
+        (Phase::NoManifest, Fault::Kill, "rename", MANIFEST_FILE),
     ];
-    assert_survives_faults(1, &cases).await;
+    assert_survives_faults(SINGLE_NODE, &cases).await;
 }
 
 #[tokio::test]
 async fn three_nodes_lose_nothing_to_failed_operations() {
     let cases = [
-        (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
-        (Phase::Install, Fault::Kill, "rename", CURRENT),
+        (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT_FILE),
+        (
+            Phase::Install,
+            Fault::Kill,
+            "rename",
+            CURRENT_GENERATION_FILE,
+        ),
     ];
-    assert_survives_faults(3, &cases).await;
+    assert_survives_faults(THREE_NODES, &cases).await;
 }
 
 #[tokio::test]
 async fn single_node_rebuilds_redundant_files() {
     assert_survives_corruption(
-        1,
+        SINGLE_NODE,
         &[
-            (NodeState::Stopped, &[(COMPLETE, Corruption::Missing)]),
-            (NodeState::Stopped, &[(SLED, Corruption::Bit(0))]),
-            (NodeState::Killed, &[(MANIFEST, Corruption::Older)]),
-            (NodeState::Killed, &[(CURRENT, Corruption::Empty)]),
+            (
+                NodeState::Stopped,
+                &[(COMPLETE_MARKER_FILE, Corruption::Missing)],
+            ),
+            (
+                NodeState::Stopped,
+                &[(SLED_FILE, Corruption::Bit(FILE_START_PERMILLE))],
+            ),
+            (NodeState::Killed, &[(MANIFEST_FILE, Corruption::Older)]),
+            (
+                NodeState::Killed,
+                &[(CURRENT_GENERATION_FILE, Corruption::Empty)],
+            ),
         ],
     )
     .await;
@@ -103,14 +127,20 @@ async fn single_node_rebuilds_redundant_files() {
 #[tokio::test]
 async fn a_single_node_loses_at_most_the_damaged_records() {
     assert_survives_corruption(
-        1,
+        SINGLE_NODE,
         &[
-            (NodeState::Stopped, &[(VALUE_FILE, Corruption::Value(12))]),
             (
                 NodeState::Stopped,
-                &[(VALUE_FILE, Corruption::Truncated(500))],
+                &[(VALUE_FILE, Corruption::Value(LARGE_VALUE_INDEX))],
             ),
-            (NodeState::Stopped, &[(LOG_FILE, Corruption::Value(12))]),
+            (
+                NodeState::Stopped,
+                &[(VALUE_FILE, Corruption::Truncated(FILE_MIDDLE_PERMILLE))],
+            ),
+            (
+                NodeState::Stopped,
+                &[(LOG_FILE, Corruption::Value(LARGE_VALUE_INDEX))],
+            ),
         ],
     )
     .await;
@@ -118,9 +148,10 @@ async fn a_single_node_loses_at_most_the_damaged_records() {
 
 #[tokio::test]
 async fn three_nodes_repair_values_that_have_an_intact_copy() {
-    let corruptions = [7, 10, 13].map(|number| (VALUE_FILE, Corruption::Value(number)));
+    // Each member loses a different value.
+    let corruptions = [7, 10, 13].map(|index| (VALUE_FILE, Corruption::Value(index)));
     assert_survives_corruption(
-        3,
+        THREE_NODES,
         &[
             (NodeState::Running, &corruptions),
             (NodeState::Stopped, &corruptions),

@@ -12,8 +12,8 @@ use std::fmt;
 
 use super::Outcome;
 
-/// A sweep with a time limit may run only a few cases of a group, and all of those can miss their
-/// operation by chance.
+/// Smaller groups need not be conclusive. A sweep with a time limit may run only a few cases of a
+/// group, and all of those can miss their operation by chance.
 const GROUP_CASES_MIN: usize = 10;
 
 #[derive(Default)]
@@ -30,17 +30,17 @@ impl OutcomeCounts {
         }
     }
 
-    fn cases(&self) -> usize {
+    fn case_count(&self) -> usize {
         self.failed + self.passed.values().sum::<usize>()
     }
 
     /// Returns a failure unless at least half of the cases were conclusive.
-    fn check_conclusive(&self, subject: &str) -> Option<String> {
+    fn failure_if_inconclusive(&self, subject: &str) -> Option<String> {
         let inconclusive: usize = [Outcome::NotReached, Outcome::WholeUnreported]
             .iter()
             .filter_map(|outcome| self.passed.get(outcome))
             .sum();
-        let cases = self.cases();
+        let cases = self.case_count();
         (2 * inconclusive > cases).then(|| {
             format!("{subject}: {inconclusive} of {cases} cases were not reached or not reported")
         })
@@ -50,6 +50,7 @@ impl OutcomeCounts {
 #[derive(Default)]
 pub(super) struct Summary {
     total: OutcomeCounts,
+    /// A group is a cluster size and an activity, such as `3/Stop`.
     groups: BTreeMap<String, OutcomeCounts>,
     /// The names of the cases with the outcome `WholeUnreported`.
     unreported: Vec<String>,
@@ -70,7 +71,7 @@ impl Summary {
 
     /// The reasons for which the sweep has failed.
     pub(super) fn failures(&self) -> Vec<String> {
-        if self.total.cases() == 0 {
+        if self.total.case_count() == 0 {
             return vec!["no case has run".to_owned()];
         }
 
@@ -78,10 +79,10 @@ impl Summary {
         if self.total.failed > 0 {
             failures.push(format!("failed cases: {}", self.total.failed));
         }
-        failures.extend(self.total.check_conclusive("all groups"));
+        failures.extend(self.total.failure_if_inconclusive("all groups"));
         for (group, counts) in &self.groups {
-            if counts.cases() >= GROUP_CASES_MIN {
-                failures.extend(counts.check_conclusive(group));
+            if counts.case_count() >= GROUP_CASES_MIN {
+                failures.extend(counts.failure_if_inconclusive(group));
             }
         }
         failures
@@ -100,14 +101,14 @@ impl fmt::Display for Summary {
             writeln!(
                 f,
                 "{group:16} {:5} cases, {failed} failed {passed:?}",
-                counts.cases()
+                counts.case_count()
             )?;
         }
 
         write!(
             f,
             "{} cases, {} failed",
-            self.total.cases(),
+            self.total.case_count(),
             self.total.failed
         )
     }

@@ -24,11 +24,12 @@ const SINGLE_CHILD_BACKUP: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/system/etcdctl/lone-child.db.gz"
 );
-/// A value that leaves no space for another entry in its leaf.
-const LEAF_BYTES: usize = 4010;
+/// A value of this size leaves no space for another entry in its leaf.
+const LEAF_FILLING_VALUE_BYTES: usize = 4010;
 /// A role with a name of the maximum length gets its own leaf, and three such leaves fill a branch.
 /// With ten roles, a single page is therefore left over at two levels of the tree.
 const ROLES: usize = 10;
+const ONE_NODE: usize = 1;
 
 fn client(target: &Target) -> Client {
     let mut config = Config::new([target.endpoint()]);
@@ -49,9 +50,9 @@ async fn read_all_keys(client: &Client) -> RangeResponse {
     client.range(request).await.unwrap()
 }
 
-/// Compacts all history, and waits until it has been deleted from the database. Returns what is
-/// left.
-async fn compact(client: &Client) -> Vec<KeyValue> {
+/// Compacts all history, and waits until it has been deleted from the database. Returns the
+/// remaining keys.
+async fn compact_and_read_keys(client: &Client) -> Vec<KeyValue> {
     let request = CompactionRequest {
         revision: read_all_keys(client).await.header.unwrap().revision,
         physical: true,
@@ -79,6 +80,9 @@ fn role_name(number: usize) -> String {
 
 /// Saves a backup, and checks it. Returns the number of leaves in its bucket of keys.
 fn save_and_count_leaves(target: &Target, backup: &Path) -> usize {
+    const PAGE_BYTES: usize = 4096;
+    const LEAF_FLAGS: [u8; 2] = [2, 0];
+
     let mut command = Command::new(oracle::dir().join("etcdctl"));
     command.args([
         "--dial-timeout=60s",
@@ -92,13 +96,15 @@ fn save_and_count_leaves(target: &Target, backup: &Path) -> usize {
     let file = fs::read(backup).unwrap();
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
 
-    // A bbolt page has its flags at offset 8, and 2 marks a leaf.
-    let leaves = file.chunks_exact(4096).filter(|page| page[8..10] == [2, 0]);
+    // A bbolt page has its flags at offset 8.
+    let leaves = file
+        .chunks_exact(PAGE_BYTES)
+        .filter(|page| page[8..10] == LEAF_FLAGS);
     leaves.filter(|leaf| starts_with_revision(leaf)).count()
 }
 
-/// Whether a leaf belongs to the bucket of keys. Only there does the first key have 17 bytes with
-/// an underscore in the middle.
+/// Whether a leaf belongs to the bucket of keys. Only that bucket is keyed by revisions, which
+/// etcd encodes as 8 bytes, an underscore and 8 more bytes.
 fn starts_with_revision(leaf: &[u8]) -> bool {
     const PAGE_HEADER_BYTES: usize = 16;
     let read_u32 =
@@ -106,30 +112,36 @@ fn starts_with_revision(leaf: &[u8]) -> bool {
 
     // The first element follows the header. It has four bytes each for its flags, the distance to
     // its key, and the length of the key.
-    let key_offset = PAGE_HEADER_BYTES + read_u32(20);
-    let key_bytes = read_u32(24);
+    let key_offset = PAGE_HEADER_BYTES + read_u32(PAGE_HEADER_BYTES + 4);
+    let key_bytes = read_u32(PAGE_HEADER_BYTES + 8);
     key_bytes == 17 && leaf.get(key_offset + 8) == Some(&b'_')
 }
 
-/// Lets etcd rewrite every page of the keys.
+/// Makes etcd rewrite every page of the keys through compactions, large puts, a defragmentation and
+/// a deletion, and checks the keys after each step.
 async fn assert_etcd_can_rewrite(etcd: &Target, expected: &[KeyValue], work_dir: &Path) {
     let client = client(etcd);
     assert!(
-        compact(&client).await == expected,
+        compact_and_read_keys(&client).await == expected,
         "the keys differ after a compaction"
     );
 
     for kv in expected.iter().step_by(40) {
-        put_of_size(&client, str::from_utf8(&kv.key).unwrap(), 3 * LEAF_BYTES).await;
+        put_of_size(
+            &client,
+            str::from_utf8(&kv.key).unwrap(),
+            3 * LEAF_FILLING_VALUE_BYTES,
+        )
+        .await;
     }
-    let written = compact(&client).await;
-    assert_eq!(written.len(), expected.len());
+    let rewritten_keys = compact_and_read_keys(&client).await;
+    assert_eq!(rewritten_keys.len(), expected.len());
 
-    // This also shows that the checker asks for no more than bbolt itself keeps.
+    // etcd's own backup must pass `invariants::check`, or else that check is too strict.
     save_and_count_leaves(etcd, &work_dir.join("of-etcd"));
     call_gateway(etcd, "maintenance/defragment", String::new()).await;
     assert!(
-        read_all_keys(&client).await.kvs == written,
+        read_all_keys(&client).await.kvs == rewritten_keys,
         "the keys differ after defragmenting"
     );
 
@@ -140,7 +152,7 @@ async fn assert_etcd_can_rewrite(etcd: &Target, expected: &[KeyValue], work_dir:
     };
     client.delete_range(delete_all).await.unwrap();
     put_of_size(&client, "last", 1).await;
-    assert_eq!(compact(&client).await.len(), 1);
+    assert_eq!(compact_and_read_keys(&client).await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,7 +162,7 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
     }
 
     let work_dir = tempfile::tempdir().unwrap();
-    let node = Target::start_nodes(1).await;
+    let node = Target::start_nodes(ONE_NODE).await;
     let client = client(&node);
     for number in 0..ROLES {
         call_gateway(
@@ -161,22 +173,28 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         .await;
     }
 
-    let mut written = 0;
-    // A branch holds 123 leaves.
+    let mut previous_leaves = 0;
+    // A branch holds 123 leaves. Each round adds keys until the backup has this number of leaves.
     for leaves in [1, 123, 124, 125, 247] {
-        for number in written + 1..leaves {
-            put_of_size(&client, &format!("big{number:03}"), LEAF_BYTES).await;
+        for number in previous_leaves + 1..leaves {
+            put_of_size(
+                &client,
+                &format!("big{number:03}"),
+                LEAF_FILLING_VALUE_BYTES,
+            )
+            .await;
         }
         // Two versions of `k` fill the last leaf, so that the next round begins with a new leaf. A
         // compaction removes the large version, and bbolt then merges the leaf with a sibling.
-        put_of_size(&client, "k", LEAF_BYTES - 60).await;
+        put_of_size(&client, "k", LEAF_FILLING_VALUE_BYTES - 60).await;
         put_of_size(&client, "k", 1).await;
-        written = leaves;
+        previous_leaves = leaves;
 
         let backup = work_dir.path().join(format!("{leaves}-leaves"));
         assert_eq!(save_and_count_leaves(&node, &backup), leaves);
 
         let etcd = Target::restore_etcd(&backup).await;
+        // Delete some roles, so that etcd also rebalances their tree.
         for number in (0..ROLES).rev().step_by(3) {
             call_gateway(
                 &etcd,
@@ -197,11 +215,16 @@ async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
     }
 
     let work_dir = tempfile::tempdir().unwrap();
-    let node = Target::start_nodes(1).await;
+    let node = Target::start_nodes(ONE_NODE).await;
     let client = client(&node);
+    let value_bytes = 2100;
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number:04}")).collect();
     for keys in keys.chunks(64) {
-        futures::future::join_all(keys.iter().map(|key| put_of_size(&client, key, 2100))).await;
+        futures::future::join_all(
+            keys.iter()
+                .map(|key| put_of_size(&client, key, value_bytes)),
+        )
+        .await;
     }
 
     let backup = work_dir.path().join("backup");
@@ -219,33 +242,42 @@ async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_et
     }
 
     let work_dir = tempfile::tempdir().unwrap();
-    let [old, new] = ["old", "new"].map(|name| work_dir.path().join(name));
+    let [old_backup, new_backup] = ["old", "new"].map(|name| work_dir.path().join(name));
     let file = Command::new("gzip")
         .args(["-dc", SINGLE_CHILD_BACKUP])
         .run()
         .stdout;
-    let finding = invariants::check(&file).err().unwrap_or_default();
-    assert!(finding.contains("fewer than two children"), "{finding}");
-    fs::write(&old, file).unwrap();
+    let violation = invariants::check(&file).err().unwrap_or_default();
+    assert!(violation.contains("fewer than two children"), "{violation}");
+    fs::write(&old_backup, file).unwrap();
 
-    let node = Target::restore_node(&old).await;
+    let node = Target::restore_node(&old_backup).await;
     let restored = read_all_keys(&client(&node)).await.kvs;
     // The backup has 123 keys that fill a leaf each, and a last key that was written twice.
-    let (last, big) = restored.split_last().unwrap();
+    let (last_key, large_keys) = restored.split_last().unwrap();
     assert_eq!(
-        big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(),
+        large_keys
+            .iter()
+            .filter(|kv| kv.value.len() == LEAF_FILLING_VALUE_BYTES)
+            .count(),
         123
     );
-    assert_eq!((&last.value[..], last.mod_revision), (&b"new"[..], 126));
-    save_and_count_leaves(&node, &new);
+    assert_eq!(
+        (&last_key.value[..], last_key.mod_revision),
+        (&b"new"[..], 126)
+    );
+
+    // A new backup from the restored node is safe for etcd.
+    save_and_count_leaves(&node, &new_backup);
     assert_etcd_can_rewrite(
-        &Target::restore_etcd(&new).await,
+        &Target::restore_etcd(&new_backup).await,
         &restored,
         work_dir.path(),
     )
     .await;
 
-    let etcd = Target::restore_etcd(&old).await;
+    // So is the old backup, if etcd defragments it first.
+    let etcd = Target::restore_etcd(&old_backup).await;
     call_gateway(&etcd, "maintenance/defragment", String::new()).await;
     assert_etcd_can_rewrite(&etcd, &restored, work_dir.path()).await;
 }

@@ -22,7 +22,7 @@ use target::Target;
 /// The directory of the scripts.
 const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 
-/// What `lib.sh` prints if a script waits for other output than etcdctl produces.
+/// What `lib.sh` prints if the output that a script waits for does not arrive.
 const WAIT_FAILURE_MESSAGES: [&str; 3] = ["never printed", ": fewer than ", ": more than "];
 
 /// Runs a script and returns its masked output.
@@ -77,16 +77,20 @@ fn diff_transcripts(dir: &Path, expected: &str, actual: &str) -> Option<String> 
     Some(String::from_utf8_lossy(&diff.stdout).into_owned())
 }
 
-async fn assert_same_as_etcd(script: &'static str, members: usize) {
+async fn assert_same_as_etcd(script: &'static str, member_count: usize) {
     if !oracle::is_installed() {
         return;
     }
 
     let targets = [
-        ("etcd", Target::start_etcd(members).await),
-        ("a node", Target::start_nodes(members).await),
-        ("the balancer", Target::start_with_balancer(members).await),
+        ("etcd", Target::start_etcd(member_count).await),
+        ("a node", Target::start_nodes(member_count).await),
+        (
+            "the balancer",
+            Target::start_with_balancer(member_count).await,
+        ),
     ];
+    // Run the script against the three targets concurrently.
     let runs = targets.map(|(name, target)| {
         let run = tokio::task::spawn_blocking(move || {
             let text = run_script(script, &target);
@@ -124,11 +128,11 @@ async fn assert_same_as_etcd(script: &'static str, members: usize) {
 
 /// Creates keys with a history, leases, users and roles.
 pub(crate) async fn populate(target: Target) -> Target {
-    let (filled, target) =
+    let (output, target) =
         tokio::task::spawn_blocking(move || (run_script("fill", &target), target))
             .await
             .unwrap();
-    assert_eq!(filled, "filled\n");
+    assert_eq!(output, "filled\n");
     target
 }
 
@@ -149,44 +153,50 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
         .await
         .unwrap()
     };
-    let [first, second, third] =
+    let [etcd_backup, quorate_backup, round_trip_backup] =
         ["first", "second", "third"].map(|name| work_dir.path().join(name));
 
-    let etcd = Target::start_etcd(1).await;
+    let member_count = 1;
+    let etcd = Target::start_etcd(member_count).await;
     quorate()
         .args(["status", "--endpoints", &etcd.endpoint()])
         .run()
         .assert_success();
     let etcd = populate(etcd).await;
-    let expected = dump_and_back_up(etcd, &first).await;
+    let expected = dump_and_back_up(etcd, &etcd_backup).await;
     assert!(
         // The dump must reach the later revisions of `fill.sh`, and must have saved its backup.
         expected.contains("revision 9\n") && !expected.contains("no backup"),
         "{expected}"
     );
 
-    let actual = dump_and_back_up(Target::restore_node(&first).await, &second).await;
+    let actual = dump_and_back_up(Target::restore_node(&etcd_backup).await, &quorate_backup).await;
     let quorate_diff = diff_transcripts(work_dir.path(), &expected, &actual);
     assert!(quorate_diff.is_none(), "{}", quorate_diff.unwrap());
 
-    let actual = dump_and_back_up(Target::restore_etcd(&second).await, &third).await;
+    let actual = dump_and_back_up(
+        Target::restore_etcd(&quorate_backup).await,
+        &round_trip_backup,
+    )
+    .await;
     let round_trip_diff = diff_transcripts(work_dir.path(), &expected, &actual);
     assert!(round_trip_diff.is_none(), "{}", round_trip_diff.unwrap());
 
-    let status = |program: &Path, file: &Path| {
+    let snapshot_status = |program: &Path, file: &Path| {
         let mut command = Command::new(program);
         command
             .args(["snapshot", "status", "-w", "simple"])
             .arg(file);
         String::from_utf8(command.run().stdout).unwrap()
     };
-    for file in [&first, &second, &third] {
-        let expected = status(&oracle::dir().join("etcdutl"), file);
+    for file in [&etcd_backup, &quorate_backup, &round_trip_backup] {
+        let expected = snapshot_status(&oracle::dir().join("etcdutl"), file);
+        // The second column is the revision of the backup.
         assert!(
             expected.contains(", 9, ") || expected.contains(", 10, "),
             "{expected}"
         );
-        let actual = status(Path::new(quorate_path()), file);
+        let actual = snapshot_status(Path::new(quorate_path()), file);
         // The columns are the hash, the revision, the number of keys and the size. Since 3.6, etcd
         // counts only current keys and adds its version, so with it only the first two columns are
         // compared.
@@ -197,8 +207,8 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
     }
 }
 
-/// etcd writes its database later than it acknowledges. What a killed one had not written yet must
-/// not be lost silently.
+/// etcd acknowledges a write before it commits it to its database. A restore from the directory of
+/// a killed etcd must not silently lose such writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_complete_data_directory_of_etcd_is_restored() {
     if !oracle::is_installed() {

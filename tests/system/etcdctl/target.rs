@@ -1,4 +1,4 @@
-//! A new system for etcdctl: etcd, nodes, or nodes behind a balancer.
+//! Starts the cluster that etcdctl talks to: etcd, Quorate, or Quorate behind a balancer.
 //!
 //! `oracle::dir` is the directory with the real etcd programs.
 
@@ -16,21 +16,24 @@ const BCRYPT_COST_FLAG: &str = "--bcrypt-cost=4";
 pub(crate) struct Target {
     endpoint: String,
     _balancer: Option<Process>,
-    // The last field, because its directory has the output of the balancer.
+    // Declared last so that it is dropped last, because its directory holds the balancer's log.
     _cluster: Cluster,
 }
 
-fn launcher(members: usize) -> Launcher {
-    Launcher::new(members).named("m").flags([BCRYPT_COST_FLAG])
+fn launcher(member_count: usize) -> Launcher {
+    Launcher::new(member_count)
+        .named("m")
+        .flags([BCRYPT_COST_FLAG])
 }
 
 impl Target {
     /// Starts an etcd cluster.
-    pub(crate) async fn start_etcd(members: usize) -> Target {
-        Target::start(launcher(members).etcd().prepare()).await
+    pub(crate) async fn start_etcd(member_count: usize) -> Target {
+        Target::start(launcher(member_count).etcd().prepare()).await
     }
 
-    /// An etcd that was stopped, or killed before it has written its database.
+    /// Starts an etcd and writes a key. Then stops it cleanly, or kills it before it has committed
+    /// the key to its database.
     pub(crate) async fn stopped_etcd(is_killed: bool) -> Cluster {
         let mut etcd = launcher(1)
             .etcd()
@@ -87,13 +90,13 @@ impl Target {
     }
 
     /// Starts a cluster of Quorate.
-    pub(crate) async fn start_nodes(members: usize) -> Target {
-        Target::start(launcher(members).prepare()).await
+    pub(crate) async fn start_nodes(member_count: usize) -> Target {
+        Target::start(launcher(member_count).prepare()).await
     }
 
     /// Starts a cluster of Quorate behind a balancer.
-    pub(crate) async fn start_with_balancer(members: usize) -> Target {
-        let cluster = launcher(members).start().await;
+    pub(crate) async fn start_with_balancer(member_count: usize) -> Target {
+        let cluster = launcher(member_count).start().await;
 
         let port = free_ports(3);
         let args = [

@@ -99,11 +99,11 @@ impl RequestRecorder {
     /// Creates a generator that uses single quotes only if the installed etcdctl reads them
     /// correctly. Early releases of 3.5 cut such a word at the wrong place, or panic.
     async fn script_generator(&mut self) -> ScriptGenerator {
-        let plain = self.run_etcdctl("\nput key value\n\n\n").await.unwrap();
+        let unquoted_request = self.run_etcdctl("\nput key value\n\n\n").await.unwrap();
         ScriptGenerator {
             rng: StdRng::seed_from_u64(env_or("QUORATE_SEED", 1)),
-            has_single_quotes: self.run_etcdctl("\nput key 'value'\n\n\n").await.ok()
-                == Some(plain),
+            can_use_single_quotes: self.run_etcdctl("\nput key 'value'\n\n\n").await.ok()
+                == Some(unquoted_request),
         }
     }
 }
@@ -152,7 +152,8 @@ async fn record_requests(
     Ok(())
 }
 
-/// etcd's library leaves out an ascending order by key, in which keys are returned anyway.
+/// Normalizes an ascending sort by key to no sort. It is the default order, so etcd's client
+/// library omits it.
 fn without_default_order(mut request: TxnRequest) -> TxnRequest {
     for op in request.success.iter_mut().chain(&mut request.failure) {
         if let Some(Request::RequestRange(range)) = &mut op.request
@@ -164,10 +165,17 @@ fn without_default_order(mut request: TxnRequest) -> TxnRequest {
     request
 }
 
-/// Generates scripts.
+/// Whether an unquoted word may contain quote characters.
+#[derive(Clone, Copy)]
+enum InnerQuotes {
+    Allowed,
+    Forbidden,
+}
+
+/// Generates random input for `txn`.
 struct ScriptGenerator {
     rng: StdRng,
-    has_single_quotes: bool,
+    can_use_single_quotes: bool,
 }
 
 impl ScriptGenerator {
@@ -192,26 +200,27 @@ impl ScriptGenerator {
             .collect()
     }
 
-    /// `first` keeps a word from being a flag.
-    fn double_quoted(&mut self, first: &str) -> String {
+    /// Random text in double quotes. A nonempty `prefix` keeps it from being parsed as a flag.
+    fn double_quoted(&mut self, prefix: &str) -> String {
         format!(
-            "\"{first}{}\"",
+            "\"{prefix}{}\"",
             self.text("\"\\", &[&ESCAPES[..], &SPACES].concat())
         )
     }
 
-    /// A quoted or unquoted argument. `excluded` is either empty or has both quote characters. If
-    /// it is empty, an unquoted word can contain quotes, and they are made more likely.
-    fn word(&mut self, excluded: &str) -> String {
+    /// A quoted or unquoted argument.
+    fn word(&mut self, inner_quotes: InnerQuotes) -> String {
         match self.rng.random_range(0..4) {
             0 => self.double_quoted("k"),
-            1 if self.has_single_quotes => format!("'k{}'", self.text("'", &SPACES)),
+            1 if self.can_use_single_quotes => format!("'k{}'", self.text("'", &SPACES)),
             _ => {
-                let first = self.one_of(&["k", "{", "`", "\\", "#", "é", "\u{3000}k"]);
-                format!(
-                    "{first}{}",
-                    self.text(excluded, &["\"", "'"][..2 - excluded.len()])
-                )
+                let prefix = self.one_of(&["k", "{", "`", "\\", "#", "é", "\u{3000}k"]);
+                let text = match inner_quotes {
+                    // `SPECIAL_CHARS` already has both quotes. This makes them more likely.
+                    InnerQuotes::Allowed => self.text("", &["\"", "'"]),
+                    InnerQuotes::Forbidden => self.text("\"'", &[]),
+                };
+                format!("{prefix}{text}")
             }
         }
     }
@@ -243,10 +252,10 @@ impl ScriptGenerator {
             number
         };
 
-        let before = self.one_of(&SPACES);
-        let after = self.one_of(&["\u{a0}", " ", " ", "\t "]);
+        let space_before = self.one_of(&SPACES);
+        let space_after = self.one_of(&["\u{a0}", " ", " ", "\t "]);
         let operator = self.one_of(&["=", "!=", "<", ">"]);
-        format!("{target}({key}){before}{operator}{after}{value}")
+        format!("{target}({key}){space_before}{operator}{space_after}{value}")
     }
 
     fn request(&mut self) -> String {
@@ -289,9 +298,16 @@ impl ScriptGenerator {
             _ => ("put", 2, &["--prev-kv", "--ignore-lease"]),
         };
 
-        // A range such as `a"b c"` is refused on purpose.
-        let excluded_from_second = if name == "put" { "" } else { "\"'" };
-        let mut words = vec![self.word(""), self.word(excluded_from_second)];
+        // Quorate deliberately rejects a key and range end such as `a"b c"`, so generate none.
+        let second_word_quotes = if name == "put" {
+            InnerQuotes::Allowed
+        } else {
+            InnerQuotes::Forbidden
+        };
+        let mut words = vec![
+            self.word(InnerQuotes::Allowed),
+            self.word(second_word_quotes),
+        ];
         words.truncate(argument_count);
         if (name, argument_count) == ("put", 1) {
             words.push("--ignore-value".to_owned());
@@ -327,7 +343,11 @@ impl ScriptGenerator {
 
     /// A request with quotes, backslashes and spaces in any place.
     fn arbitrary_put_line(&mut self) -> String {
-        let quote = if self.has_single_quotes { "'" } else { "\"" };
+        let quote = if self.can_use_single_quotes {
+            "'"
+        } else {
+            "\""
+        };
         let pieces = ["a", "n", "a ", " ", " \"", "\" ", "\"", "\\", quote, quote];
         let length = self.rng.random_range(1..9);
         let noise: String = (0..length).map(|_| self.one_of(&pieces)).collect();
@@ -348,13 +368,17 @@ async fn txn_script_sends_the_same_request_as_etcdctl() {
         let expected = recorder.run_etcdctl(&script).await.expect(&script);
         let actual = recorder.run_quorate(&script).await.expect(&script);
 
-        let lines = |request: &TxnRequest| -> Vec<String> {
+        // Compare item by item first, so that a failure names the line of the script.
+        let describe_items = |request: &TxnRequest| -> Vec<String> {
             let compares = request.compare.iter().map(|compare| format!("{compare:?}"));
             let ops = request.success.iter().chain(&request.failure);
             compares.chain(ops.map(|op| format!("{op:?}"))).collect()
         };
-        let written = script.lines().filter(|line| !line.trim().is_empty());
-        for ((line, actual), expected) in written.zip(lines(&actual)).zip(lines(&expected)) {
+        let script_lines = script.lines().filter(|line| !line.trim().is_empty());
+        for ((line, actual), expected) in script_lines
+            .zip(describe_items(&actual))
+            .zip(describe_items(&expected))
+        {
             assert_eq!(actual, expected, "{line:?}");
         }
         assert_eq!(actual, expected, "{script}");
@@ -369,6 +393,7 @@ async fn malformed_txn_line_is_rejected() {
         return;
     }
 
+    // `put` and exactly two arguments, each unquoted, in single quotes or in double quotes.
     let valid_put = Regex::new(r#"^put( +([^ '"][^ ]*|'[^']*'|"(\\.|[^\\"])*")){2} *$"#).unwrap();
     let mut recorder = RequestRecorder::start().await;
     let mut generator = recorder.script_generator().await;
@@ -394,6 +419,7 @@ async fn malformed_txn_line_is_rejected() {
             (etcdctl_result, actual) => {
                 let rejected = actual.expect_err(&line);
                 assert_eq!(rejected.status.code(), Some(2), "{line}: {rejected:?}");
+                // If etcdctl accepted this malformed line, it has ignored a part of it.
                 misread_count += usize::from(etcdctl_result.is_ok());
             }
         }

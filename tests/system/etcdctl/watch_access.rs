@@ -9,10 +9,12 @@ async fn watches_resume_after_auth_enable_and_end_after_revocation() {
         return;
     }
 
-    let target = Target::start_with_balancer(1).await;
+    let member_count = 1;
+    let target = Target::start_with_balancer(member_count).await;
     let run = tokio::task::spawn_blocking(move || (run_script("watch-access", &target), target));
     let (transcript, _target) = run.await.unwrap();
 
+    // Each line has the name of a watcher, the values that it received, and any final error.
     assert_eq!(
         transcript,
         "etcdctl: value-1 value-2\n\

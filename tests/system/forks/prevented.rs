@@ -5,7 +5,7 @@
 
 use quorate_harness::{DEADLINE, Launcher, eventually, put};
 
-use super::rig::{ForkFixture, MAJORITY_AGREES, command_from_docs};
+use super::rig::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs};
 
 #[tokio::test]
 async fn one_member_is_restored_as_in_the_manual() {
@@ -17,46 +17,50 @@ async fn one_member_is_restored_as_in_the_manual() {
         .to_owned();
 
     fixture.snapshot_data_dir(restored).await;
-    fixture.put(leader, "a=1").await;
+    fixture.put_pairs(leader, "a=1").await;
     fixture.cluster.nodes[restored].kill();
-    fixture.restore_snapshot(restored);
+    fixture.roll_back_data_dir(restored);
 
     fixture.move_data_dir_aside(restored).await;
     fixture
-        .run(
+        .run_on_member(
             leader,
             &command_from_docs("quorate member remove").replace("ID", &id),
         )
         .await;
     fixture
-        .add_and_start(restored, leader, &fixture.member_add_command(restored))
+        .add_member_and_start(restored, leader, &fixture.member_add_command(restored))
         .await;
-    fixture.assert_healthy_with("a=1").await;
+    fixture.assert_healthy_and_serves("a=1").await;
 }
 
 #[tokio::test]
 async fn the_whole_cluster_is_restored_as_in_the_manual() {
     let mut fixture = ForkFixture::start(Launcher::new(3)).await;
-    let [leader, other, newest] = fixture.leader_and_followers().await;
+    let [leader, other_follower, newest_disk] = fixture.leader_and_followers().await;
+    // The disks are copied at different times, and none of the copies has `c=3`.
     fixture.snapshot_data_dir(leader).await;
-    fixture.put(leader, "a=1").await;
-    fixture.snapshot_data_dir(other).await;
-    fixture.put(leader, "b=2").await;
+    fixture.put_pairs(leader, "a=1").await;
+    fixture.snapshot_data_dir(other_follower).await;
+    fixture.put_pairs(leader, "b=2").await;
     fixture.assert_all_serve("a=1 b=2").await;
-    fixture.snapshot_data_dir(newest).await;
-    fixture.put(leader, "c=3").await;
+    fixture.snapshot_data_dir(newest_disk).await;
+    fixture.put_pairs(leader, "c=3").await;
 
     fixture.cluster.kill_all();
     for index in 0..3 {
-        fixture.restore_snapshot(index);
+        fixture.roll_back_data_dir(index);
     }
-    fixture.cluster.nodes[newest].start_again();
+    // The member with the newest disk starts first, so that the cluster keeps its writes.
+    fixture.cluster.nodes[newest_disk].start_again();
     let status_command =
-        command_from_docs("quorate endpoint status").replace("URL", fixture.url(newest));
-    fixture.wait_until_listed(newest, &status_command).await;
+        command_from_docs("quorate endpoint status").replace("URL", fixture.url(newest_disk));
+    fixture
+        .wait_until_member_is_listed(newest_disk, &status_command)
+        .await;
     fixture.cluster.nodes[leader].start_again();
-    fixture.cluster.nodes[other].start_again();
-    fixture.assert_healthy_with("a=1 b=2").await;
+    fixture.cluster.nodes[other_follower].start_again();
+    fixture.assert_healthy_and_serves("a=1 b=2").await;
 }
 
 #[tokio::test]
@@ -65,19 +69,20 @@ async fn older_disks_do_not_outvote_an_intact_member() {
     let [leader, intact, stopped] = fixture.leader_and_followers().await;
     fixture.snapshot_data_dir(leader).await;
     fixture.cluster.nodes[stopped].kill();
-    fixture.put(leader, "a=1 b=2").await;
+    fixture.put_pairs(leader, "a=1 b=2").await;
     fixture.assert_all_serve("a=1 b=2").await;
 
+    // After the leader's rollback, two of the three members lack `a` and `b`.
     fixture.cluster.nodes[leader].kill();
-    fixture.restore_snapshot(leader);
+    fixture.roll_back_data_dir(leader);
     fixture.cluster.nodes[leader].start_again();
     fixture.cluster.nodes[stopped].start_again();
 
-    // After an election on a busy machine, the restored member is recognized as an older copy, and
-    // exits.
-    let probe = format!("{}/readyz", fixture.url(stopped));
-    fixture.cluster.nodes[stopped].until_ok(&probe).await;
-    fixture.put(stopped, "c=3").await;
+    // Wait for `stopped` only. If a busy machine has caused an election, the restored member is
+    // recognized as an older copy, and exits.
+    let readyz_url = format!("{}/readyz", fixture.url(stopped));
+    fixture.cluster.nodes[stopped].until_ok(&readyz_url).await;
+    fixture.put_pairs(stopped, "c=3").await;
     for index in [stopped, intact] {
         assert_eq!(fixture.read_pairs(fixture.url(index)).await, "a=1 b=2 c=3");
     }
@@ -113,7 +118,7 @@ async fn older_disks_do_not_outvote_an_intact_member() {
 /// down.
 async fn rebootstrap_majority(launcher: Launcher) -> ForkFixture {
     let mut fixture = ForkFixture::start(launcher).await;
-    fixture.put(0, "old=1").await;
+    fixture.put_pairs(0, "old=1").await;
     fixture.assert_all_serve("old=1").await;
 
     fixture.cluster.kill_all();
@@ -125,7 +130,7 @@ async fn rebootstrap_majority(launcher: Launcher) -> ForkFixture {
     }
 
     fixture.cluster.ready().await;
-    fixture.put(1, "new=1").await;
+    fixture.put_pairs(1, "new=1").await;
     fixture
 }
 
@@ -135,7 +140,7 @@ async fn assert_survivor_is_isolated(mut fixture: ForkFixture) {
     fixture.cluster.nodes[0].start_again();
     for index in [1, 0] {
         let status = fixture
-            .wait_for_output(index, "quorate status", MAJORITY_AGREES)
+            .wait_for_output(index, "quorate status", FORK_STATUS_PREFIX)
             .await;
         println!("{status}");
         assert_eq!(status.matches("error:").count(), 1, "{status}");
@@ -143,12 +148,17 @@ async fn assert_survivor_is_isolated(mut fixture: ForkFixture) {
     }
 
     fixture.assert_rejects_reads(0).await;
-    assert_eq!(fixture.run(1, "quorate alarm list -w simple").await, "");
-    fixture.run(1, "quorate put new 2").await;
+    assert_eq!(
+        fixture
+            .run_on_member(1, "quorate alarm list -w simple")
+            .await,
+        ""
+    );
+    fixture.run_on_member(1, "quorate put new 2").await;
 
-    let old = fixture.move_data_dir_aside(0).await;
+    let old_dir = fixture.move_data_dir_aside(0).await;
     fixture.assert_all_serve("new=2").await;
-    assert_eq!(fixture.salvage_pairs(&old).await, "old=1");
+    assert_eq!(fixture.salvage_pairs(&old_dir).await, "old=1");
 }
 
 #[tokio::test]
@@ -158,8 +168,8 @@ async fn survivor_does_not_join_a_rebootstrapped_cluster() {
 
 #[tokio::test]
 async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
-    // The first purge must go far enough: the snapshot for the absent survivor then delays the next
-    // one by a minute.
+    // The count is high enough for the first purge of the log to pass the survivor's entries. A
+    // second purge would wait a minute for the snapshot that the absent survivor needs.
     let fixture = rebootstrap_majority(Launcher::new(3).flags(["--snapshot-count=100"])).await;
 
     // Each transfer raises the term. Once it exceeds that of the survivor, nothing in Raft itself
@@ -171,7 +181,7 @@ async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
             .to_owned();
         let leader = fixture.cluster.agreed_leader().await;
         fixture
-            .run(leader, &format!("quorate move-leader {id}"))
+            .run_on_member(leader, &format!("quorate move-leader {id}"))
             .await;
     }
 
@@ -225,9 +235,10 @@ async fn foreign_node_does_not_keep_the_majority_from_starting() {
     let mut foreign = Launcher::new(1).named("stranger").start().await;
     foreign.kill_all();
     let mut fixture = ForkFixture::start(Launcher::new(3)).await;
-    fixture.put(0, "a=1").await;
+    fixture.put_pairs(0, "a=1").await;
     fixture.cluster.kill_all();
 
+    // Start the unrelated node at the addresses of the first member.
     let replaced_member = &fixture.cluster.members[0];
     foreign.nodes[0].program().arguments = vec![
         "node".to_owned(),
@@ -244,7 +255,7 @@ async fn foreign_node_does_not_keep_the_majority_from_starting() {
     // At first, the restarted member can reach only the node with the foreign disk.
     fixture.cluster.nodes[1].start_again();
     fixture
-        .wait_until_listed(1, "quorate endpoint status")
+        .wait_until_member_is_listed(1, "quorate endpoint status")
         .await;
     fixture.cluster.nodes[2].start_again();
     fixture.assert_all_serve("a=1").await;

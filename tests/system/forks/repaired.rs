@@ -8,7 +8,7 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher, eventually};
 
-use super::rig::{ForkFixture, MAJORITY_AGREES, command_from_docs, find_command};
+use super::rig::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs, find_command};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
@@ -21,7 +21,9 @@ const STATUS_WITHOUT_LEADER: &str = "quorate status; test $? = 5";
 
 struct ForkedCluster {
     fixture: ForkFixture,
+    /// The index of the member that keeps its disk.
     intact: usize,
+    /// The indexes of the members whose disks are rolled back.
     restored: [usize; 2],
 }
 
@@ -29,14 +31,14 @@ impl ForkedCluster {
     /// Takes snapshots of the followers, and then writes what only the leader will keep.
     async fn prepare(mut fixture: ForkFixture) -> ForkedCluster {
         let [intact, restored @ ..] = fixture.leader_and_followers().await;
-        fixture.put(intact, "a=0 b=0 c=0").await;
+        fixture.put_pairs(intact, "a=0 b=0 c=0").await;
         fixture.assert_all_serve("a=0 b=0 c=0").await;
         for index in restored {
             fixture.snapshot_data_dir(index).await;
         }
 
-        fixture.put(intact, "a=intact lost=1").await;
-        fixture.run(intact, "quorate del c").await;
+        fixture.put_pairs(intact, "a=intact lost=1").await;
+        fixture.run_on_member(intact, "quorate del c").await;
         ForkedCluster {
             fixture,
             intact,
@@ -44,28 +46,31 @@ impl ForkedCluster {
         }
     }
 
-    /// Restores the two while the intact member is away, and writes to them.
+    /// Rolls back the disks of the two followers, and writes to them. The intact member must be
+    /// stopped or paused.
     async fn diverge(&mut self) {
         for index in self.restored {
             self.fixture.cluster.nodes[index].kill();
-            self.fixture.restore_snapshot(index);
+            self.fixture.roll_back_data_dir(index);
         }
 
         for index in self.restored {
             self.fixture.cluster.nodes[index].start_again();
         }
         for index in self.restored {
-            let probe = format!("{}/readyz", self.fixture.url(index));
-            self.fixture.cluster.nodes[index].until_ok(&probe).await;
+            let readyz_url = format!("{}/readyz", self.fixture.url(index));
+            self.fixture.cluster.nodes[index]
+                .until_ok(&readyz_url)
+                .await;
         }
 
         self.fixture
-            .put(self.restored[0], "a=restored b=restored new=1")
+            .put_pairs(self.restored[0], "a=restored b=restored new=1")
             .await;
     }
 
-    /// A fork whose intact member was down.
-    async fn after_outage(fixture: ForkFixture) -> ForkedCluster {
+    /// Creates a fork while the intact member is stopped, and then starts that member again.
+    async fn create_with_intact_member_stopped(fixture: ForkFixture) -> ForkedCluster {
         let mut fork = ForkedCluster::prepare(fixture).await;
         // After a crash, it might not know that its last writes were committed, and report an
         // earlier revision.
@@ -77,8 +82,8 @@ impl ForkedCluster {
         fork
     }
 
-    /// Waits until a member explains the fork with both complete sides, and returns the output of
-    /// `status`.
+    /// Waits until `quorate status` on a member describes both sides of the fork, and returns its
+    /// output.
     async fn wait_for_fork_status(&self, index: usize) -> String {
         let name = &self.fixture.cluster.members[self.intact].name;
         let intact_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
@@ -87,7 +92,7 @@ impl ForkedCluster {
                 .fixture
                 .wait_for_output(index, "quorate status", &intact_side)
                 .await;
-            if status.starts_with(MAJORITY_AGREES) {
+            if status.starts_with(FORK_STATUS_PREFIX) {
                 Ok(status)
             } else {
                 Err(status)
@@ -124,7 +129,7 @@ impl ForkedCluster {
         }
         assert_eq!(
             self.fixture
-                .run(self.restored[0], "quorate alarm list -w simple")
+                .run_on_member(self.restored[0], "quorate alarm list -w simple")
                 .await,
             ""
         );
@@ -132,27 +137,30 @@ impl ForkedCluster {
 
     /// Imports the keys that changed in `old_dir` since the fork, with the commands that `status`
     /// suggests. `old_dir` must contain `pairs`. Returns its history since the fork.
-    async fn copy_back(&self, status: &str, old_dir: &Path, pairs: &str) -> String {
+    async fn import_discarded_writes(&self, status: &str, old_dir: &Path, pairs: &str) -> String {
         let fixture = &self.fixture;
         let (_spare, address) = fixture
             .start_spare_node(&find_command(status, "quorate salvage"), old_dir)
             .await;
         assert_eq!(fixture.read_pairs(&address).await, pairs);
 
-        let from_manual = |start| {
+        // The manual has `FIRST` for the first revision after the fork, and a fixed address.
+        let manual_command_for_spare = |prefix| {
             let command =
-                command_from_docs(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
+                command_from_docs(prefix).replace("FIRST", &(COMMON_REVISION + 1).to_string());
             command.replace("127.0.0.1:12379", &address)
         };
         let export = find_command(status, "quorate get").replace("SPARE", &address);
-        assert_eq!(export, from_manual("quorate get"));
-        fixture.run(0, &export).await;
+        assert_eq!(export, manual_command_for_spare("quorate get"));
+        fixture.run_on_member(0, &export).await;
 
         let changes = fixture
-            .run(0, &(find_command(status, "quorate import") + " --yes"))
+            .run_on_member(0, &(find_command(status, "quorate import") + " --yes"))
             .await;
         assert!(changes.contains("~ a: "), "{changes}");
-        fixture.run(0, &from_manual("quorate history")).await
+        fixture
+            .run_on_member(0, &manual_command_for_spare("quorate history"))
+            .await
     }
 }
 
@@ -160,25 +168,28 @@ impl ForkedCluster {
 async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled() {
     let mut fixture = ForkFixture::start(Launcher::new(3)).await;
     fixture.enable_auth().await;
-    let mut fork = ForkedCluster::after_outage(fixture).await;
+    let mut fork = ForkedCluster::create_with_intact_member_stopped(fixture).await;
     let majority_member = fork.restored[0];
     let status = fork.wait_for_fork_status(majority_member).await;
     fork.assert_only_majority_serves().await;
 
+    // Follow the advice of `status`: replace the intact member, and then import its writes.
     let old_dir = fork.fixture.move_data_dir_aside(fork.intact).await;
     fork.fixture
-        .run(
+        .run_on_member(
             majority_member,
             &find_command(&status, "quorate member remove"),
         )
         .await;
     let add = find_command(&status, "quorate member add");
     fork.fixture
-        .add_and_start(fork.intact, majority_member, &add)
+        .add_member_and_start(fork.intact, majority_member, &add)
         .await;
-    fork.fixture.assert_healthy_with(MAJORITY_PAIRS).await;
+    fork.fixture.assert_healthy_and_serves(MAJORITY_PAIRS).await;
 
-    let history = fork.copy_back(&status, &old_dir, INTACT_PAIRS).await;
+    let history = fork
+        .import_discarded_writes(&status, &old_dir, INTACT_PAIRS)
+        .await;
     assert!(history.contains("deleted c"), "{history}");
     fork.fixture
         .assert_all_serve("a=intact b=restored c=0 lost=1 new=1")
@@ -192,7 +203,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     // `YQ==` is the key `a` in Base64.
     let mut watch = fork
         .fixture
-        .post(intact, "watch", r#"{"create_request": {"key": "YQ=="}}"#)
+        .post_to_gateway(intact, "watch", r#"{"create_request": {"key": "YQ=="}}"#)
         .await;
     let created = watch.chunk().await.unwrap().unwrap();
     assert!(String::from_utf8_lossy(&created).contains("created"));
@@ -211,7 +222,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     fork.assert_only_majority_serves().await;
     // Although the member rejects reads, its data can still be backed up.
     fork.fixture
-        .run(intact, "quorate snapshot save forked.db")
+        .run_on_member(intact, "quorate snapshot save forked.db")
         .await;
 
     // Stop all members. `recover` refuses data directories from both sides of the fork.
@@ -224,7 +235,8 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
         kept_dir.display(),
         old_dir.display()
     );
-    let rejected = fixture.run_unchecked("", &recover_both).await;
+    let no_endpoint = "";
+    let rejected = fixture.run_unchecked(no_endpoint, &recover_both).await;
     let stderr = String::from_utf8_lossy(&rejected.stderr);
     assert!(
         !rejected.status.success() && stderr.contains("have forked"),
@@ -235,20 +247,21 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let recover =
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(intact).to_str().unwrap());
-    fixture.run(intact, &(recover + " --yes")).await;
+    fixture.run_on_member(intact, &(recover + " --yes")).await;
     fixture.cluster.nodes[intact].start_again();
     fixture.assert_all_serve(INTACT_PAIRS).await;
 
     for index in fork.restored {
         fixture
-            .add_and_start(index, intact, &fixture.member_add_command(index))
+            .add_member_and_start(index, intact, &fixture.member_add_command(index))
             .await;
         fixture.cluster.ready().await;
     }
-    fixture.assert_healthy_with(INTACT_PAIRS).await;
+    fixture.assert_healthy_and_serves(INTACT_PAIRS).await;
 
     // Finally, import the writes of the side that was given up.
-    fork.copy_back(&status, &old_dir, MAJORITY_PAIRS).await;
+    fork.import_discarded_writes(&status, &old_dir, MAJORITY_PAIRS)
+        .await;
     fork.fixture
         .assert_all_serve("a=restored b=restored lost=1 new=1")
         .await;
@@ -256,28 +269,30 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
 
 #[tokio::test]
 async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
-    let mut fork =
-        ForkedCluster::after_outage(ForkFixture::start(Launcher::new(3).joining(3)).await).await;
+    let initial_size = 3;
+    let fixture = ForkFixture::start(Launcher::new(3).joining(initial_size)).await;
+    let mut fork = ForkedCluster::create_with_intact_member_stopped(fixture).await;
     fork.wait_for_fork_status(fork.intact).await;
     fork.assert_only_majority_serves().await;
 
     let old_dir = fork.fixture.move_data_dir_aside(fork.intact).await;
     fork.fixture.cluster.nodes[fork.intact].start_again();
     assert_eq!(fork.fixture.salvage_pairs(&old_dir).await, INTACT_PAIRS);
-    fork.fixture.assert_healthy_with(MAJORITY_PAIRS).await;
+    fork.fixture.assert_healthy_and_serves(MAJORITY_PAIRS).await;
 }
 
 /// Three voters with `a=old`, of which the first has created the cluster alone.
 async fn grow_to_three_voters() -> ForkFixture {
     let mut fixture = ForkFixture::start_first_node_only(3).await;
-    fixture.put(0, "a=old").await;
+    fixture.put_pairs(0, "a=old").await;
+    let via_member = 0;
     for index in [1, 2] {
         fixture
-            .add_and_start(index, 0, &fixture.member_add_command(index))
+            .add_member_and_start(index, via_member, &fixture.member_add_command(index))
             .await;
         fixture.cluster.ready().await;
     }
-    fixture.assert_healthy_with("a=old").await;
+    fixture.assert_healthy_and_serves("a=old").await;
     fixture
 }
 
@@ -289,7 +304,7 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     fixture.cluster.wipe(0);
     fixture.cluster.nodes[0].start_again();
     fixture.cluster.ready().await;
-    fixture.put(0, "a=new").await;
+    fixture.put_pairs(0, "a=new").await;
 
     // The other two return with the original log. They are its majority, and outvote the first.
     fixture.cluster.nodes[1].start_again();
@@ -314,7 +329,7 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     let recover =
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(0).to_str().unwrap());
-    fixture.run(0, &(recover + " --yes")).await;
+    fixture.run_on_member(0, &(recover + " --yes")).await;
     fixture.cluster.nodes[0].start_again();
     fixture.assert_all_serve("a=new").await;
 }

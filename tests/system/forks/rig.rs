@@ -15,7 +15,7 @@ use serde_json::Value;
 
 /// The beginning of the status of a fork, once all members have responded and the majority has a
 /// leader.
-pub(super) const MAJORITY_AGREES: &str = "Forked history: 2 of 3 voters agree; ";
+pub(super) const FORK_STATUS_PREFIX: &str = "Forked history: 2 of 3 voters agree; ";
 const MANUAL_PAGE: &str = include_str!("../../../docs/operating/disks.md");
 
 /// The first command in backquotes that begins with `prefix`.
@@ -27,7 +27,7 @@ pub(super) fn find_command(text: &str, prefix: &str) -> String {
         .to_owned()
 }
 
-/// A command of the manual's procedure.
+/// The first command that begins with `prefix` in the manual's procedure for restoring disks.
 pub(super) fn command_from_docs(prefix: &str) -> String {
     let (_, section) = MANUAL_PAGE
         .split_once("\n## Restoring machines from disk snapshots\n")
@@ -51,20 +51,20 @@ impl ForkFixture {
 
     /// Starts a cluster whose only initial member is the first node. The others are stopped and
     /// empty.
-    pub(super) async fn start_first_node_only(nodes: usize) -> ForkFixture {
-        let mut fixture = ForkFixture::start(Launcher::new(nodes)).await;
+    pub(super) async fn start_first_node_only(node_count: usize) -> ForkFixture {
+        let mut fixture = ForkFixture::start(Launcher::new(node_count)).await;
         fixture.cluster.kill_all();
-        for index in 0..nodes {
+        for index in 0..node_count {
             fixture.cluster.wipe(index);
         }
 
         let initial_cluster = format!("n1={}", fixture.cluster.members[0].peer_url);
         let arguments = &mut fixture.cluster.nodes[0].program().arguments;
-        let flag = arguments
+        let flag_position = arguments
             .iter()
             .position(|word| word == "--initial-cluster")
             .unwrap();
-        arguments[flag + 1] = initial_cluster;
+        arguments[flag_position + 1] = initial_cluster;
 
         fixture.cluster.nodes[0].start_again();
         fixture.cluster.ready().await;
@@ -73,7 +73,7 @@ impl ForkFixture {
 
     /// The leader, and then the followers.
     pub(super) async fn leader_and_followers(&self) -> [usize; 3] {
-        // Through the command line, because the harness's own client has no user.
+        // This uses the command line, because the harness's own client has no user.
         let leader = eventually("a leader", || async {
             for index in 0..3 {
                 if self.member_status(index).await["role"] == "leader" {
@@ -92,7 +92,7 @@ impl ForkFixture {
 
     /// Runs a command line against the given endpoint, unless it names its own.
     pub(super) async fn run_unchecked(&self, endpoint: &str, line: &str) -> Finished {
-        let programs = quorate_dir().display();
+        let binary_dir = quorate_dir().display();
         let mut shell = Command::new("sh");
         shell
             .args(["-c", line])
@@ -101,7 +101,7 @@ impl ForkFixture {
 
         shell.env(
             "PATH",
-            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+            format!("{binary_dir}:{}", std::env::var("PATH").unwrap()),
         );
         shell.envs([
             ("ETCDCTL_DIAL_TIMEOUT", "60s"),
@@ -116,11 +116,11 @@ impl ForkFixture {
     }
 
     /// Runs a command line that must succeed, and returns its output.
-    pub(super) async fn run(&self, index: usize, line: &str) -> String {
-        self.run_at(self.url(index), line).await
+    pub(super) async fn run_on_member(&self, index: usize, line: &str) -> String {
+        self.run_on_endpoint(self.url(index), line).await
     }
 
-    async fn run_at(&self, endpoint: &str, line: &str) -> String {
+    async fn run_on_endpoint(&self, endpoint: &str, line: &str) -> String {
         self.run_unchecked(endpoint, line).await.assert_success()
     }
 
@@ -139,7 +139,7 @@ impl ForkFixture {
 
     /// Repeats a command such as `endpoint status` until it shows a member. Its exit code is not 0
     /// while that member has no leader.
-    pub(super) async fn wait_until_listed(&self, index: usize, line: &str) {
+    pub(super) async fn wait_until_member_is_listed(&self, index: usize, line: &str) {
         eventually(&format!("the member in {line}"), || async {
             let output = self.run_unchecked(self.url(index), line).await;
             let is_shown = String::from_utf8_lossy(&output.stdout).contains(self.url(index));
@@ -150,22 +150,22 @@ impl ForkFixture {
 
     pub(super) async fn enable_auth(&mut self) {
         let line = "quorate user add root:secret && quorate user grant-role root root && quorate auth enable";
-        self.run(0, line).await;
+        self.run_on_member(0, line).await;
         self.user = Some("root:secret");
     }
 
     /// Writes pairs such as `a=1 b=2`, each in a revision of its own.
-    pub(super) async fn put(&self, index: usize, pairs: &str) {
+    pub(super) async fn put_pairs(&self, index: usize, pairs: &str) {
         for pair in pairs.split(' ') {
-            self.run(index, &format!("quorate put {}", pair.replace('=', " ")))
+            self.run_on_member(index, &format!("quorate put {}", pair.replace('=', " ")))
                 .await;
         }
     }
 
-    /// All keys and values in the same form, from a linearizable read.
+    /// Reads all keys linearizably, and returns them as pairs such as `a=1 b=2`.
     pub(super) async fn read_pairs(&self, endpoint: &str) -> String {
         let printed = self
-            .run_at(endpoint, "quorate get '' --prefix -w simple")
+            .run_on_endpoint(endpoint, "quorate get '' --prefix -w simple")
             .await;
         let lines: Vec<&str> = printed.lines().collect();
         let pairs: Vec<String> = lines.chunks(2).map(|pair| pair.join("=")).collect();
@@ -181,17 +181,22 @@ impl ForkFixture {
     }
 
     /// Checks that the cluster is healthy, has three voters, and serves exactly these pairs.
-    pub(super) async fn assert_healthy_with(&mut self, pairs: &str) {
+    pub(super) async fn assert_healthy_and_serves(&mut self, pairs: &str) {
         self.assert_all_serve(pairs).await;
         eventually("a healthy cluster", || async {
-            let status = self.run(0, &command_from_docs("quorate status")).await;
+            let status = self
+                .run_on_member(0, &command_from_docs("quorate status"))
+                .await;
             let is_healthy = status.starts_with("Reads and writes work. 3 voters: can lose 1 node")
                 && status.matches("| healthy").count() == 3
                 && !status.contains("error:");
             is_healthy.then_some(()).ok_or(status)
         })
         .await;
-        assert_eq!(self.run(0, "quorate alarm list -w simple").await, "");
+        assert_eq!(
+            self.run_on_member(0, "quorate alarm list -w simple").await,
+            ""
+        );
     }
 
     /// What a member reports about itself in `status`, with its ID.
@@ -244,7 +249,7 @@ impl ForkFixture {
     }
 
     /// Replaces the data directory of a stopped member with the copy from `snapshot_data_dir`.
-    pub(super) fn restore_snapshot(&self, index: usize) {
+    pub(super) fn roll_back_data_dir(&self, index: usize) {
         self.cluster.wipe(index);
         let dir = self.data_dir(index);
         fs::rename(dir.with_extension("snapshot"), dir).unwrap();
@@ -260,15 +265,15 @@ impl ForkFixture {
         new_path
     }
 
-    /// Runs `member add` at another member, and starts a node with the printed settings in place of
-    /// its flags.
-    pub(super) async fn add_and_start(
+    /// Runs `add_command` on `via_member`, and starts the node at `index`. Each `ETCD_…` variable
+    /// that the command prints replaces the value of the corresponding flag.
+    pub(super) async fn add_member_and_start(
         &mut self,
         index: usize,
         via_member: usize,
         add_command: &str,
     ) {
-        let printed = self.run(via_member, add_command).await;
+        let printed = self.run_on_member(via_member, add_command).await;
         let settings = printed
             .lines()
             .filter_map(|line| line.strip_prefix("ETCD_")?.split_once('='));
@@ -296,12 +301,15 @@ impl ForkFixture {
     /// manual. Returns it with its address.
     pub(super) async fn start_spare_node(
         &self,
-        salvage: &str,
+        salvage_command: &str,
         old_dir: &Path,
     ) -> (Process, String) {
-        self.run(0, &salvage.replace("OLD_DIR", old_dir.to_str().unwrap()))
-            .await;
-        self.run(0, &command_from_docs("quorate snapshot restore"))
+        self.run_on_member(
+            0,
+            &salvage_command.replace("OLD_DIR", old_dir.to_str().unwrap()),
+        )
+        .await;
+        self.run_on_member(0, &command_from_docs("quorate snapshot restore"))
             .await;
 
         let port = free_ports(2);
@@ -322,7 +330,7 @@ impl ForkFixture {
         (spare, format!("127.0.0.1:{port}"))
     }
 
-    /// The pairs in the data directory of a stopped member.
+    /// Salvages the data directory of a stopped member, and returns the pairs in it.
     pub(super) async fn salvage_pairs(&self, dir: &Path) -> String {
         let (_spare, address) = self
             .start_spare_node(&command_from_docs("quorate salvage"), dir)
@@ -333,11 +341,12 @@ impl ForkFixture {
     /// Checks that a member refuses linearizable reads, serializable reads and watches.
     pub(super) async fn assert_rejects_reads(&self, index: usize) {
         let assert_rejected = async |path: &str, body: &'static str| {
-            let response = self.post(index, path, body).await;
+            let response = self.post_to_gateway(index, path, body).await;
             let status = response.status();
             assert_eq!(status, 503, "{path} {body}: {response:?}");
         };
 
+        // `YQ==` is the key `a` in Base64.
         tokio::join!(
             assert_rejected("kv/range", r#"{"key": "YQ=="}"#),
             assert_rejected("kv/range", r#"{"key": "YQ==", "serializable": true}"#),
@@ -349,7 +358,7 @@ impl ForkFixture {
     }
 
     /// Calls the JSON gateway, which retries nothing.
-    pub(super) async fn post(
+    pub(super) async fn post_to_gateway(
         &self,
         index: usize,
         path: &str,

@@ -14,13 +14,13 @@ use super::rig::ForkFixture;
 const FENCED_MESSAGE: &str = "this member's cluster was replaced";
 
 /// Creates a cluster in `target_dir` from the data of the first of three members.
-async fn recover(fixture: &ForkFixture, survivor: &Path, target_dir: &Path) {
-    let survivor = survivor.display();
+async fn recover(fixture: &ForkFixture, survivor_dir: &Path, target_dir: &Path) {
+    let survivor_dir = survivor_dir.display();
     let target_dir = target_dir.display();
     fixture
-        .run(
+        .run_on_member(
             0,
-            &format!("quorate recover {survivor} --lost n2,n3 --into {target_dir} --yes"),
+            &format!("quorate recover {survivor_dir} --lost n2,n3 --into {target_dir} --yes"),
         )
         .await;
 }
@@ -30,15 +30,15 @@ async fn recover_in_place(fixture: &mut ForkFixture) {
     let old_dir = fixture.move_data_dir_aside(0).await;
     recover(fixture, &old_dir, fixture.data_dir(0)).await;
 
-    let probe = format!("{}/readyz", fixture.url(0));
+    let readyz_url = format!("{}/readyz", fixture.url(0));
     fixture.cluster.nodes[0].start_again();
-    fixture.cluster.nodes[0].until_ok(&probe).await;
-    fixture.put(0, "new=1").await;
+    fixture.cluster.nodes[0].until_ok(&readyz_url).await;
+    fixture.put_pairs(0, "new=1").await;
 }
 
 async fn start_with_old_key(launcher: Launcher) -> ForkFixture {
     let mut fixture = ForkFixture::start(launcher).await;
-    fixture.put(0, "old=1").await;
+    fixture.put_pairs(0, "old=1").await;
     fixture.assert_all_serve("old=1").await;
     fixture
 }
@@ -58,10 +58,10 @@ async fn assert_fenced(fixture: &mut ForkFixture, index: usize) {
 async fn grow_to_two_members() -> ForkFixture {
     let node_count = 2;
     let mut fixture = ForkFixture::start_first_node_only(node_count).await;
-    fixture.put(0, "old=1").await;
+    fixture.put_pairs(0, "old=1").await;
     let via_member = 0;
     fixture
-        .add_and_start(1, via_member, &fixture.member_add_command(1))
+        .add_member_and_start(1, via_member, &fixture.member_add_command(1))
         .await;
     fixture.assert_all_serve("old=1").await;
     fixture
@@ -84,6 +84,7 @@ async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_da
     }
     assert_eq!(fixture.read_pairs(fixture.url(0)).await, "new=1 old=1");
 
+    // The fence is permanent: it holds after a restart, even while the recovered member is down.
     fixture.cluster.nodes[0].kill();
     fixture.cluster.nodes[1].start_again();
     assert_fenced(&mut fixture, 1).await;
@@ -99,10 +100,11 @@ async fn a_member_that_joined_the_recovered_cluster_fences_a_lost_one() {
     fixture.cluster.wipe(1);
     let via_member = 0;
     fixture
-        .add_and_start(1, via_member, &fixture.member_add_command(1))
+        .add_member_and_start(1, via_member, &fixture.member_add_command(1))
         .await;
     fixture.assert_all_serve("new=1 old=1").await;
 
+    // With the recovered member down, only the one that joined can fence the lost member.
     fixture.cluster.nodes[0].kill();
     fixture.cluster.nodes[2].start_again();
     assert_fenced(&mut fixture, 2).await;
@@ -113,7 +115,9 @@ async fn a_practice_recovery_does_not_fence_production() {
     let mut fixture = start_with_old_key(Launcher::new(3)).await;
     fixture.cluster.kill_all();
 
-    let mut practice = Launcher::new(1).joining(1).prepare();
+    // Recover into a separate node, whose flags still name a production member.
+    let initial_size = 1;
+    let mut practice = Launcher::new(1).joining(initial_size).prepare();
     recover(&fixture, fixture.data_dir(0), &practice.members[0].data_dir).await;
     practice.nodes[0].add_flags([format!("--join={}", fixture.cluster.members[1].peer_url)]);
     practice.start_all();
@@ -123,12 +127,12 @@ async fn a_practice_recovery_does_not_fence_production() {
     fixture.cluster.nodes[2].start_again();
     fixture.assert_all_serve("old=1").await;
 
-    // At a restart, the practice node calls the addresses in its flags.
+    // At a restart, the practice node contacts the production member named in its flags.
     practice.kill_all();
     practice.start_all();
     practice.ready().await;
     fixture.cluster.nodes[0].start_again();
-    fixture.assert_healthy_with("old=1").await;
+    fixture.assert_healthy_and_serves("old=1").await;
 }
 
 #[tokio::test]
@@ -151,7 +155,9 @@ async fn a_wiped_machine_in_the_flags_does_not_stop_a_cluster_that_has_moved() {
         .as_str()
         .unwrap()
         .to_owned();
-    fixture.run(1, &format!("quorate member remove {id}")).await;
+    fixture
+        .run_on_member(1, &format!("quorate member remove {id}"))
+        .await;
     fixture.cluster.nodes[0].wait_for_exit(DEADLINE).await;
     fixture.assert_all_serve("old=1").await;
 
@@ -165,7 +171,7 @@ async fn a_wiped_machine_in_the_flags_does_not_stop_a_cluster_that_has_moved() {
         fixture.cluster.nodes[0].add_flags(flags.iter().copied());
         fixture.cluster.nodes[0].start_again();
         fixture.cluster.ready().await;
-        fixture.put(0, "other=1").await;
+        fixture.put_pairs(0, "other=1").await;
 
         fixture.cluster.nodes[1].start_again();
         fixture.cluster.ready().await;

@@ -4,9 +4,9 @@ use quorate_browser::Browser;
 use quorate_harness::{DEADLINE, System, eventually};
 use rustix::process::Signal;
 
-async fn open_form(has_scripts: bool) -> (System, Browser) {
+async fn open_form(is_javascript_enabled: bool) -> (System, Browser) {
     let window_width = 900;
-    let browser = Browser::open(window_width, has_scripts).await;
+    let browser = Browser::open(window_width, is_javascript_enabled).await;
     // Only the health checks can end a request to a frozen web app before the test gives up.
     let flags = [
         "--check-timeout=2s",
@@ -22,13 +22,13 @@ async fn open_form(has_scripts: bool) -> (System, Browser) {
     (system, browser)
 }
 
-async fn wait_for_usable_web_apps(system: &System, expected: u64) {
+async fn wait_for_usable_web_apps(system: &System, expected_count: u64) {
     eventually("usable web apps", || async {
         let (_, usable) = system.web_apps().await?;
-        if usable == expected {
+        if usable == expected_count {
             Ok(())
         } else {
-            Err(format!("{usable} of {expected}"))
+            Err(format!("{usable} of {expected_count}"))
         }
     })
     .await;
@@ -46,10 +46,10 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     if !quorate_browser::exists() {
         return;
     }
-    let has_scripts = true;
-    let (mut system, browser) = open_form(has_scripts).await;
+    let is_javascript_enabled = true;
+    let (mut system, browser) = open_form(is_javascript_enabled).await;
 
-    // The live list and the watches of the web apps are open, and must not delay the exit.
+    // The page's stream of live updates and the web apps' watches must not delay the exit.
     assert!(system.balancer.terminate(DEADLINE).await.success());
     browser.fill("Your name", &[("name", "Ada")]).await;
     browser.wait_for_text("Not confirmed yet").await;
@@ -58,6 +58,7 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     browser.wait_for_text("Ada is registered").await;
     assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
 
+    // The previous page must list the name, but not show the confirmation.
     browser.run("history.back()").await;
     browser
         .wait_for_element("//main[not(*[@id='confirmation'])]//td[.='Ada']")
@@ -69,14 +70,15 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
     if !quorate_browser::exists() {
         return;
     }
-    let has_scripts = false;
-    let (mut system, browser) = open_form(has_scripts).await;
+    let is_javascript_enabled = false;
+    let (mut system, browser) = open_form(is_javascript_enabled).await;
 
     // Round-robin sends one of two names to the frozen instance.
     system.web[0].signal(Signal::STOP);
     register(&browser, "Ada").await;
     register(&browser, "Grace").await;
 
+    // With no web app left, the error page keeps the name, so that it can be sent again.
     system.web[0].kill();
     system.web[1].kill();
     browser.fill("Your name", &[("name", "Kurt Gödel")]).await;

@@ -1,8 +1,7 @@
 //! Backups that are compressed, archived or piped, and files that are not backups.
 //!
-//! `run(dir, args, stdin)` runs `quorate` with limits on memory and file size. A restore puts the
-//! backup into the data directory as `restore.quorate`; `restore.quorate.part` marks an unfinished
-//! one.
+//! `capped::run` runs `quorate` with limits on memory and file size. A restore puts the backup into
+//! the data directory as `restore.quorate`; `restore.quorate.part` marks an unfinished one.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -12,7 +11,7 @@ use flate2::{Compression, write::GzEncoder};
 use quorate_harness::Execute;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
-use super::capped::run;
+use super::capped;
 
 const EXIT_FAILURE: i32 = 1;
 const ETCDCTL_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
@@ -44,7 +43,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     writer.finish().unwrap()
 }
 
-/// Like the library that k3s uses, this writes each length behind its file.
+/// Packs files into a zip archive. As in the backups of k3s, each file's length follows its data.
 fn zip(files: &[&[u8]]) -> Vec<u8> {
     let mut writer = ZipWriter::new_stream(Vec::new());
     for (number, bytes) in files.iter().enumerate() {
@@ -65,7 +64,7 @@ fn file_names(dir: &Path) -> Vec<String> {
 }
 
 /// Checks that a failed restore has left only its empty marker file, and removes the directory.
-fn remove_failed_restore(data_dir: &Path) {
+fn check_and_remove_failed_restore(data_dir: &Path) {
     let marker = data_dir.join("restore.quorate.part");
     assert_eq!(fs::read(&marker).unwrap(), b"");
     fs::remove_file(marker).unwrap();
@@ -78,12 +77,13 @@ fn compressed_or_piped_backup_is_read_like_the_plain_file() {
     let dir = dir.path();
     for plain in [etcd_backup(), legacy_backup()] {
         fs::write(dir.join("backup"), &plain).unwrap();
-        let expected = run(dir, &["snapshot", "status", "backup"], io::empty()).assert_success();
+        let expected =
+            capped::run(dir, &["snapshot", "status", "backup"], io::empty()).assert_success();
 
-        let (first, second) = plain.split_at(plain.len() / 2);
+        let (first_half, second_half) = plain.split_at(plain.len() / 2);
         for bytes in [
             gzip(&plain),
-            [gzip(first), gzip(second)].concat(),
+            [gzip(first_half), gzip(second_half)].concat(),
             zip(&[&plain]),
             zip(&[b"state of an installer", &plain]),
             plain.clone(),
@@ -91,11 +91,11 @@ fn compressed_or_piped_backup_is_read_like_the_plain_file() {
             fs::write(dir.join("backup"), &bytes).unwrap();
             for file in ["backup", "/dev/stdin"] {
                 assert_eq!(
-                    run(dir, &["snapshot", "status", file], &*bytes).assert_success(),
+                    capped::run(dir, &["snapshot", "status", file], &*bytes).assert_success(),
                     expected
                 );
 
-                run(
+                capped::run(
                     dir,
                     &["snapshot", "restore", file, "--data-dir=new"],
                     &*bytes,
@@ -158,10 +158,10 @@ fn invalid_backup_is_rejected_with_its_cause_and_leaves_only_a_marker() {
             &["status", "file"][..],
             &["restore", "file", "--data-dir=new"],
         ] {
-            run(dir, &[&["snapshot"], command].concat(), io::empty())
+            capped::run(dir, &[&["snapshot"], command].concat(), io::empty())
                 .assert_failure(EXIT_FAILURE, cause);
         }
-        remove_failed_restore(&dir.join("new"));
+        check_and_remove_failed_restore(&dir.join("new"));
         assert_eq!(file_names(dir), ["file"]);
     }
 }
@@ -174,6 +174,7 @@ fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
     // This unpacks to 1,000 MiB of zeros.
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
 
+    // Each input is this prefix, followed by endless zeros.
     for (prefix, cause) in [
         (Vec::new(), "neither a backup nor an etcd database"),
         (bomb.clone(), "contains no backup"),
@@ -186,10 +187,10 @@ fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
     ] {
         for command in ["status", "restore"] {
             let input = prefix.as_slice().chain(io::repeat(0));
-            run(dir, &["snapshot", command, "/dev/stdin"], input)
+            capped::run(dir, &["snapshot", command, "/dev/stdin"], input)
                 .assert_failure(EXIT_FAILURE, cause);
         }
-        remove_failed_restore(&dir.join("default.quorate"));
+        check_and_remove_failed_restore(&dir.join("default.quorate"));
         assert_eq!(file_names(dir), [""; 0]);
     }
 }
@@ -201,11 +202,11 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
     let dir = dir.path();
     let input = || prefix.as_slice().chain(io::repeat(0));
 
-    run(dir, &["snapshot", "status", "/dev/stdin"], input())
+    capped::run(dir, &["snapshot", "status", "/dev/stdin"], input())
         .assert_failure(EXIT_FAILURE, "are free");
     assert_eq!(file_names(dir), [""; 0]);
 
-    run(
+    capped::run(
         dir,
         &["snapshot", "restore", "/dev/stdin", "--data-dir=new"],
         input(),
@@ -217,15 +218,16 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
 
 /// The first meta page of a database, with 2^40 pages and a matching FNV-1a hash.
 fn oversized_meta_page(backup: &[u8]) -> Vec<u8> {
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x100_0000_01b3;
+
     // Bytes 56..64 are the page count. The hash covers bytes 16..72, and follows them.
     let mut page = backup[..72].to_vec();
     page[56..64].copy_from_slice(&(1_u64 << 40).to_le_bytes());
 
-    let hash = page[16..]
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-        });
+    let hash = page[16..].iter().fold(FNV_OFFSET_BASIS, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME)
+    });
     page.extend(hash.to_le_bytes());
     page
 }

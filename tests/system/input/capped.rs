@@ -1,5 +1,4 @@
-//! Runs commands of the client under caps on memory and on the size of files, which stand for a
-//! small machine.
+//! Runs client commands with caps on memory and file size, to simulate a small machine.
 
 use std::io::Read;
 use std::path::Path;
@@ -7,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use quorate_harness::{Execute, Finished, quorate_path};
 
-/// `quorate ARGS` in a directory that is also the one for temporary files, with 600 MB of memory
-/// and 64 MB for each file.
+/// Builds `quorate ARGS`, limited to 600 MiB of memory and 64 MiB per file. `dir` is its working
+/// directory and also holds its temporary files.
 pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("bash");
     command.args(["-c", r#"ulimit -c 0 -d 614400 -f 65536 && exec "$0" "$@""#]);
     command.arg(quorate_path()).args(args);
-    // The stacks of threads count as memory.
+    // Thread stacks count toward the memory cap, so their number must not depend on the machine.
     command.env("TOKIO_WORKER_THREADS", "2");
     command.current_dir(dir).env("TMPDIR", dir);
     command
