@@ -21,7 +21,9 @@ use crate::{
 
 /// The client's timeout for a request, which is longer than the node's.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
-/// What clients have done so far.
+/// How many of the latest records a client looks at to choose revisions and expected values.
+const RECENT_RECORD_COUNT: usize = 20;
+/// The requests that clients have sent so far, with their outcomes.
 pub(crate) type History = Arc<Mutex<Vec<Record>>>;
 
 /// One client.
@@ -132,7 +134,10 @@ impl Client {
         let revisions_back = self.random.below(30);
         let history = self.history.lock();
         let responses = history.iter().rev().filter_map(Record::answer);
-        let newest = responses.take(20).map(|response| response.revision).max();
+        let newest = responses
+            .take(RECENT_RECORD_COUNT)
+            .map(|response| response.revision)
+            .max();
         newest.unwrap_or(1).saturating_sub(revisions_back).max(1)
     }
 
@@ -140,7 +145,7 @@ impl Client {
         format!("r/{}", self.random.below(self.load.keys))
     }
 
-    /// A unique value.
+    /// A value that no other write uses, so that a read reveals which write it has seen.
     pub(crate) fn unique_value(&mut self) -> String {
         self.value_count += 1;
         format!("{}-{}", self.number, self.value_count)
@@ -150,7 +155,7 @@ impl Client {
     /// succeed. `None` if the chosen read found no such key, or if no recent request used it.
     fn recent_value(&mut self, key: &str) -> Option<String> {
         let history = self.history.lock();
-        let recent = history.iter().rev().take(20);
+        let recent = history.iter().rev().take(RECENT_RECORD_COUNT);
         let recent_values = recent.filter_map(|record| match (&record.request, &record.outcome) {
             (
                 Request::Put {
@@ -180,6 +185,7 @@ impl Client {
             ) if record_key == key => Some(read.first().map(|kv| kv.value.clone())),
             _ => None,
         });
+        // Choose among the three latest, so that some comparisons fail.
         let recent_values: Vec<Option<String>> = recent_values.take(3).collect();
         drop(history);
 
@@ -190,6 +196,7 @@ impl Client {
         }
     }
 
+    /// A random request. The ranges of the `match` are the percentages of each kind.
     fn draw_request(&mut self) -> Request {
         let key = self.random_key();
         match self.random.below(100) {
@@ -225,7 +232,8 @@ impl Client {
         }
     }
 
-    /// A transaction that changes two keys.
+    /// A transaction that writes `key` and a second key if `key` has a recently seen value, or is
+    /// absent when there is no such value. Otherwise it reads both keys.
     fn draw_txn(&mut self, key: String) -> Request {
         let other_key = self.random_key();
         let condition = match self.recent_value(&key) {

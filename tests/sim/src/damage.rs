@@ -1,8 +1,5 @@
-//! Bits that flip in the blocks of stores, among the other faults. One store is damaged at a time,
-//! so each record has a good copy.
-//!
-//! A `Plan` is the schedule of faults for one simulated run, and the *verdict* collects the run's
-//! violations.
+//! Flips bits in the blocks of stores, in addition to the other faults that are planned for a run.
+//! One store is damaged at a time, so each record has a good copy.
 
 use std::time::Duration;
 
@@ -30,7 +27,7 @@ impl Plan {
                 Fault::Remove { .. } | Fault::RollBack { .. } | Fault::CrashedChange { .. }
             )
         });
-        // Damage can justify a change of leader, so that is no violation.
+        // Damage can justify a change of leader, so the run must not require a stable leader.
         self.keeps_leader = false;
 
         let mut random = Random::for_purpose(self.seed, "damage");
@@ -41,6 +38,7 @@ impl Plan {
             0
         };
         for second in 0..seconds {
+            // Each number in `blocks` selects one of the blocks that the store has at that time.
             let fault = Fault::Damage {
                 node: random.below(self.cluster.nodes as u64) as usize,
                 blocks: (0..random.in_range(1..6))
@@ -59,16 +57,19 @@ impl Plan {
 
 impl FaultInjector {
     /// Corrupts blocks in the store of a node, and returns once they are repaired. Does nothing if
-    /// any store is still damaged, or if this one has no blocks. With `is_killed`, the node is
-    /// restarted before it can notice the damage.
-    pub(crate) async fn corrupt_store(&self, node: Host, blocks: &[usize], is_killed: bool) {
+    /// any store is still damaged, or if this one has no blocks. With `should_kill`, the node is
+    /// killed and restarted before it can notice the damage.
+    pub(crate) async fn corrupt_store(&self, node: Host, blocks: &[usize], should_kill: bool) {
         {
             let mut cluster = self.cluster.lock().await;
-            if cluster.iter().any(Machine::is_store_corrupt) || !cluster[node].corrupt_store(blocks)
-            {
+            if cluster.iter().any(Machine::is_store_corrupt) {
                 return;
             }
-            if is_killed && cluster[node].node().is_some() {
+            let was_corrupted = cluster[node].corrupt_store(blocks);
+            if !was_corrupted {
+                return;
+            }
+            if should_kill && cluster[node].node().is_some() {
                 cluster[node].crash(CrashKind::Process);
                 cluster[node].start();
             }

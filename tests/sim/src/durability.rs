@@ -3,7 +3,7 @@
 use kv_wal::{Position, Wal};
 use parking_lot::Mutex;
 
-/// What a log has reported as durable.
+/// Remembers what a log has reported as durable, and compares that with the log after a crash.
 #[derive(Default)]
 pub(crate) struct DurabilityChecker(Mutex<CheckerState>);
 
@@ -23,7 +23,8 @@ struct LogState {
 
 /// What the log must contain when it is opened again.
 struct ExpectedState {
-    /// One of these must be there, because the last request may or may not have been executed.
+    /// The last durable vote and the last requested vote. The log may contain either, because the
+    /// last request may or may not have been executed.
     votes: [Option<Vec<u8>>; 2],
     /// The last durable entry, unless it was truncated.
     last: Option<Position>,
@@ -39,12 +40,12 @@ impl LogState {
 }
 
 impl DurabilityChecker {
-    /// The log has executed all requests and reported them as durable.
+    /// Records that the log has executed all requests and reported them as durable.
     pub(crate) fn record_durable(&self, wal: &Wal) {
         self.0.lock().durable = LogState::from_wal(wal);
     }
 
-    /// The process is killed, and its pending requests can be lost.
+    /// Records what must survive the crash of the process. Pending requests may be lost.
     pub(crate) fn record_crash(&self, wal: &Wal) {
         let requested = LogState::from_wal(wal);
         let mut state = self.0.lock();

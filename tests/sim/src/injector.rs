@@ -20,13 +20,13 @@ use crate::{
     wire::is_write,
 };
 
-/// A power cut that follows a write waits for one no longer than this.
+/// How long a power cut that is meant to follow a write waits for that write.
 const NEXT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A crash that is aimed at a step of a membership change waits for one no longer than this.
+/// How long a crash that is meant to follow a membership entry waits for that entry.
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Enough time for a leader to store an entry and to send it, before it is made to crash.
 const APPEND_DELAY: Duration = Duration::from_millis(15);
-/// Enough time for a node to start, and to ask the others about its disk.
+/// Enough time for a node to start, and to learn from the others that its disk was rolled back.
 const ROLLBACK_DETECTION_DELAY: Duration = Duration::from_secs(5);
 
 /// Injects faults into the machines and the network.
@@ -107,6 +107,7 @@ impl FaultInjector {
                 self.serving_hosts.lock().push(node);
             }
             Fault::Remove { node } => self.remove_member(node).await,
+            // An outage of the link between the leader and one follower.
             Fault::Outage {
                 follower,
                 both_ways,
@@ -146,28 +147,34 @@ impl FaultInjector {
             .filter_map(|machine| Some((machine.host, machine.node()?)));
         nodes
             .filter(|(_, node)| {
-                node.led()
+                let latest_term_and_leader = node.led();
+                latest_term_and_leader
                     .is_some_and(|(_term, leader_id)| leader_id == node.identity().member_id)
             })
             .max_by_key(|(_, node)| node.term())
     }
 
-    async fn disconnect_follower(&self, follower: usize, both_ways: bool, duration: Duration) {
+    async fn disconnect_follower(
+        &self,
+        follower_index: usize,
+        both_ways: bool,
+        duration: Duration,
+    ) {
         let Some((leader, _)) = self.leader().await else {
             return;
         };
 
         // Followers are numbered without the leader.
-        let follower = if follower >= leader {
-            follower + 1
+        let follower = if follower_index >= leader {
+            follower_index + 1
         } else {
-            follower
+            follower_index
         };
         let links = [(leader, follower), (follower, leader)];
         let links = if both_ways { &links[..] } else { &links[..1] };
 
         self.net.cut(links);
-        self.net.reset_between(leader, follower);
+        self.net.reset_connections_between(leader, follower);
         sleep(duration).await;
         self.net.heal(links);
     }
@@ -208,6 +215,7 @@ impl FaultInjector {
             // Delayed messages must not arrive after the crash.
             sleep(APPEND_DELAY).await;
             self.net.heal(&links);
+            // The node is already down, so this normally only waits and restarts it.
             self.crash_and_restart(
                 &[leader],
                 CrashKind::Process,
@@ -217,8 +225,8 @@ impl FaultInjector {
         }
     }
 
-    /// Waits until a leader has a membership after the index `seen_index` in its log, and returns
-    /// that leader.
+    /// Waits until a leader has a membership entry after `seen_index` in its log, and returns that
+    /// leader. Advances `seen_index` past the entries that it has read.
     async fn wait_for_membership_step(&self, seen_index: &mut u64) -> Host {
         loop {
             sleep(Duration::from_millis(1)).await;
@@ -239,8 +247,8 @@ impl FaultInjector {
         }
     }
 
-    /// Kills a node, and restores a copy of its disks that has this age. Returns whether the node
-    /// has voted since the copy was taken, which is inferred from an increase of its term.
+    /// Copies the disks of a node, waits for `age`, kills the node and restores the copy. Returns
+    /// whether the node has voted since the copy was taken, which is inferred from a higher term.
     async fn roll_back(&self, node: Host, age: Duration) -> bool {
         let term = async || {
             self.cluster.lock().await[node]
@@ -261,7 +269,7 @@ impl FaultInjector {
     }
 
     /// Starts a node whose disks were rolled back. If it has forgotten a vote and can reach the
-    /// others, it must stop for good. In any other case, it may also catch up.
+    /// others, it must stop permanently. In any other case, it may also catch up.
     async fn start_rolled_back(&self, node: Host, has_voted: bool, is_cut_off: bool) {
         self.cluster.lock().await[node].start();
         if is_cut_off {
@@ -271,7 +279,8 @@ impl FaultInjector {
         }
 
         sleep(ROLLBACK_DETECTION_DELAY).await;
-        if has_voted && !self.verdict.was_removed(node) {
+        let has_stopped_permanently = self.verdict.was_removed(node);
+        if has_voted && !has_stopped_permanently {
             self.verdict.add_violation(format!(
                 "node {node} goes on although it has forgotten a vote"
             ));

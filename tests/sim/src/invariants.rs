@@ -12,8 +12,8 @@ use crate::{host::Machine, quotas::recount, verdict::Verdict};
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The complete state of a node is compared in every n-th check, where n grows by one for each so
-/// many revisions. This way the checks take the same share of the time in long and short runs.
+/// Comparing the complete state of a node takes longer the more revisions it retains. To keep the
+/// cost constant, one check is skipped between two comparisons for every this many revisions.
 const REVISIONS_PER_SKIPPED_CHECK: i64 = 250;
 /// Maximum number of log bytes that are compared in one check.
 const CHECK_BYTES_MAX: usize = 1 << 20;
@@ -54,14 +54,14 @@ impl Invariants {
     pub(crate) async fn check_periodically(self) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            let is_last = false;
-            self.check(is_last).await;
+            let is_final_check = false;
+            self.check(is_final_check).await;
         }
     }
 
-    /// Checks all nodes once. The complete state is only compared if that is due, or in the last
+    /// Checks all nodes once. The complete state is only compared if that is due, or in the final
     /// check.
-    pub(crate) async fn check(&self, is_last: bool) {
+    pub(crate) async fn check(&self, is_final_check: bool) {
         let nodes: Vec<Node> = self
             .cluster
             .lock()
@@ -72,7 +72,7 @@ impl Invariants {
 
         self.observations.lock().check_count += 1;
         for node in nodes {
-            let result = self.observations.lock().check(&node, is_last);
+            let result = self.observations.lock().check(&node, is_final_check);
             if let Err(violation) = result {
                 self.verdict.add_violation(violation);
             }
@@ -81,11 +81,11 @@ impl Invariants {
 }
 
 impl Observations {
-    fn check(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
+    fn check(&mut self, node: &Node, is_final_check: bool) -> Result<(), String> {
         self.check_single_leader(node)?;
         self.check_entries_match(node)?;
-        if is_last || self.is_state_check_due(node) {
-            self.check_states_match(node, is_last)?;
+        if is_final_check || self.is_state_check_due(node) {
+            self.check_states_match(node, is_final_check)?;
         }
         Ok(())
     }
@@ -94,12 +94,13 @@ impl Observations {
         let retained_revisions = node
             .store()
             .with_state(|state| state.revision() - state.compacted());
-        self.check_count % (1 + retained_revisions / REVISIONS_PER_SKIPPED_CHECK) == 0
+        let checks_per_comparison = 1 + retained_revisions / REVISIONS_PER_SKIPPED_CHECK;
+        self.check_count % checks_per_comparison == 0
     }
 
-    /// At most one leader in a term.
+    /// Each term has at most one leader.
     fn check_single_leader(&mut self, node: &Node) -> Result<(), String> {
-        // The latest term in which this node has known a leader.
+        // `led` returns the latest term in which this node has known a leader, and that leader.
         let Some((term, leader)) = node.led() else {
             return Ok(());
         };
@@ -117,7 +118,7 @@ impl Observations {
     /// All nodes apply the same entry at an index, and it never changes.
     fn check_entries_match(&mut self, node: &Node) -> Result<(), String> {
         let id = node.identity().member_id;
-        let applied = node.store().applied().map_or(0, |point| point.index);
+        let applied = node.store().applied().map_or(0, |applied| applied.index);
         let from = self.last_compared.get(&id).map_or(0, |last| last + 1);
         let entries = node.wal().read(from..applied + 1, CHECK_BYTES_MAX);
 
@@ -135,17 +136,17 @@ impl Observations {
         Ok(())
     }
 
-    /// Equal states at equal indexes.
-    fn check_states_match(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
+    /// All nodes have the same state at the same applied index.
+    fn check_states_match(&mut self, node: &Node, is_final_check: bool) -> Result<(), String> {
         let id = node.identity().member_id;
-        let Some(point) = node.store().applied() else {
+        let Some(applied) = node.store().applied() else {
             return Ok(());
         };
 
         let current_revision = 0;
         let hashed = match node.store().hash_kv(current_revision) {
-            // The node now knows of the damage, and has until the end to repair it.
-            Err(ReadError::StoreFault(StoreFault::Damaged(_))) if !is_last => return Ok(()),
+            // The node now knows of the damage, and has until the final check to repair it.
+            Err(ReadError::StoreFault(StoreFault::Damaged(_))) if !is_final_check => return Ok(()),
             hashed => hashed.map_err(|error| format!("cannot hash the data of {id:x}: {error}"))?,
         };
         let metadata = node.store().with_state(|state| {
@@ -159,7 +160,7 @@ impl Observations {
         let quotas = recount::verified_checksum(node.store())
             .map_err(|reason| format!("the quotas of {id:x}: {reason}"))?;
         // The log ID and the membership that are stored with the applied index.
-        let raft = crc32c::crc32c(&point.raft);
+        let raft = crc32c::crc32c(&applied.raft);
         // Each part has its own rotation, so that equal parts do not cancel each other out.
         let actual = hashed.hash
             ^ raft.rotate_left(3)
@@ -168,20 +169,20 @@ impl Observations {
             ^ authors.rotate_left(11)
             ^ (hashed.revision as u32).rotate_left(13);
 
-        let expected = *self.states.entry(point.index).or_insert(actual);
+        let expected = *self.states.entry(applied.index).or_insert(actual);
         if expected == actual {
             Ok(())
         } else {
             Err(format!(
                 "the states at entry {} differ: {expected:08x} and, on {id:x}, {actual:08x}",
-                point.index
+                applied.index
             ))
         }
     }
 }
 
 /// A checksum of the authors of all revisions that are not compacted. Each of them must have one.
-/// An author records who made a revision. Revision 1 is the empty store, which nobody made.
+/// An author records who made a revision. Revision 1 is the empty store, which has no author.
 fn authors_checksum(node: &Node) -> Result<u32, String> {
     let revisions = node.store().compacted().max(2)..=node.store().revision();
     let authors = node.store().authors(revisions.clone(), usize::MAX);

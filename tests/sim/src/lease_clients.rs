@@ -43,7 +43,8 @@ pub(crate) async fn run(mut client: Client) {
 
 /// Attaches a key to the lease, and then renews and inspects it at random times.
 async fn hold_leased_key(client: &mut Client, lease: i64, ttl_s: u64) {
-    let key = format!("l/{}/{}", client.number, lease & 0xffff_ffff);
+    let lease_counter = lease & 0xffff_ffff;
+    let key = format!("l/{}/{}", client.number, lease_counter);
     let value = client.unique_value();
     let put = Request::Put {
         key: key.clone(),
@@ -81,8 +82,8 @@ async fn hold_leased_key(client: &mut Client, lease: i64, ttl_s: u64) {
     }
 }
 
-/// Waits until a lease of `ttl_s` seconds is about to expire, if its time began with the last
-/// response.
+/// Sleeps for about `ttl_s` seconds, so that the next request races with the expiry of a lease that
+/// was just granted or renewed.
 async fn sleep_until_near_expiry(client: &mut Client, ttl_s: u64) {
     let margin = Duration::from_millis(200);
     let wait_min = Duration::from_secs(ttl_s) - margin;
@@ -94,7 +95,8 @@ async fn sleep_until_near_expiry(client: &mut Client, ttl_s: u64) {
     }
 }
 
-/// Holds a lock for a while, and writes the data that it protects, using its fencing number.
+/// Holds a lock for a while, and writes the data that it protects. Each write is conditional on the
+/// fencing number, the create revision of the lock's key, so it fails once the lock is lost.
 async fn hold_lock(client: &mut Client, lease: i64, ttl_s: u64) {
     let name = format!("k/{}", client.random.below(LOCK_COUNT));
     let acquire = Request::LockAcquire {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// From one host to another.
+/// One direction between two hosts: the sender and the receiver.
 pub(crate) type Link = (usize, usize);
 
 /// The largest message that passes a link with [`LinkFault::DropsLarge`].
@@ -15,11 +15,11 @@ const MTU_BYTES: usize = 1400;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LinkFault {
-    /// A large message never arrives, and so nothing after it on the same connection.
+    /// A large message never arrives, which also blocks all later messages on its connection.
     DropsLarge,
     /// A firewall drops the connections that are opened in this direction.
     Closed,
-    /// Each message takes longer.
+    /// Added latency: each message takes `ms` longer.
     Far { ms: u64 },
     /// All connections on the link share this bandwidth.
     #[serde(rename = "thin")]
@@ -33,7 +33,7 @@ pub(crate) enum DnsBehavior {
     #[default]
     #[serde(rename = "sound")]
     Healthy,
-    /// After the usual timeout of a resolver.
+    /// Lookups succeed, but take as long as the usual timeout of a resolver.
     Slow,
     Failing,
 }
@@ -49,7 +49,7 @@ pub(crate) struct NetworkFaults {
 
 impl NetworkFaults {
     /// Whether a firewall drops the connections that are opened in the direction of `link`.
-    pub(crate) fn is_closed(&self, link: Link) -> bool {
+    pub(crate) fn is_firewalled(&self, link: Link) -> bool {
         self.links.get(&link) == Some(&LinkFault::Closed)
     }
 
@@ -57,7 +57,7 @@ impl NetworkFaults {
         bytes > MTU_BYTES && self.links.get(&link) == Some(&LinkFault::DropsLarge)
     }
 
-    pub(crate) fn delay(&self, link: Link) -> Duration {
+    pub(crate) fn added_latency(&self, link: Link) -> Duration {
         match self.links.get(&link) {
             Some(LinkFault::Far { ms }) => Duration::from_millis(*ms),
             _ => Duration::ZERO,

@@ -38,7 +38,7 @@ impl PlanMode {
     /// The plan of a seed.
     pub(crate) fn plan(&self, seed: u64) -> Plan {
         match self.aimed {
-            Some(aim) => aim.plan(seed),
+            Some(fault) => fault.plan(seed),
             None if self.outage => Plan::for_outage(seed),
             None if self.busy => Plan::for_busy_machine(seed, self.seconds),
             None if self.operators => Plan::from_seed(seed, self.seconds).with_operators(),
@@ -51,7 +51,7 @@ impl PlanMode {
     /// The name of the mode, for use in file names.
     pub(crate) fn name(&self) -> &'static str {
         match self.aimed {
-            Some(aim) => aim.name(),
+            Some(fault) => fault.name(),
             None if self.outage => "outage",
             None if self.busy => "busy",
             None if self.operators => "operators",
@@ -66,7 +66,7 @@ impl PlanMode {
         let seconds = format!("--seconds={}", self.seconds);
         let flag = format!("--{}", self.name());
         match self.aimed {
-            Some(aim) => vec![format!("--aimed={}", aim.name())],
+            Some(fault) => vec![format!("--aimed={}", fault.name())],
             None if self.outage => vec![flag],
             None if self.busy || self.operators || self.damage || self.quotas => {
                 vec![flag, seconds]

@@ -39,8 +39,7 @@ use crate::{
 
 /// The timeout for connecting, unless the caller has its own.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection without a sign of life breaks after this time, as with the probes on the real
-/// network.
+/// A connection on which nothing arrives breaks after this time, as with real keepalive probes.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time until a lost packet is sent again. It doubles with each further loss.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -74,8 +73,8 @@ pub(crate) struct Weather {
 pub(crate) struct Process {
     /// The host.
     pub host: Host,
-    /// The number of the start.
-    pub boot: u64,
+    /// Counts the starts of the host.
+    pub boot_number: u64,
 }
 
 /// The ports of a process.
@@ -114,7 +113,7 @@ struct NetState {
     cut_links: BTreeMap<(Host, Host), u32>,
     /// The number of faults that freeze a host.
     frozen_hosts: BTreeMap<Host, u32>,
-    /// How many faults that isolated a host have ended.
+    /// For each host, how many cuts of its links and freezes have ended.
     heal_counts: BTreeMap<Host, u64>,
     connections: Vec<Weak<Connection>>,
     faults: NetworkFaults,
@@ -127,7 +126,7 @@ struct Connection {
     from: Process,
     to: Process,
     broken: CancellationToken,
-    /// The direction in which it is stuck behind a message that the link drops.
+    /// The direction in which the connection is stuck behind a large message that was dropped.
     blocked_link: Mutex<Option<Link>>,
 }
 
@@ -139,9 +138,9 @@ impl Connection {
     /// Whether a link fault blocks this connection in one direction. After a dropped message, it
     /// stays blocked for as long as the link drops large messages.
     fn is_blocked(&self, faults: &NetworkFaults, link: Link) -> bool {
-        // A link is closed if a firewall drops the connections opened in that direction.
-        faults.is_closed(self.dial_direction())
-            || (*self.blocked_link.lock() == Some(link) && faults.should_drop(link, usize::MAX))
+        let drops_large_messages = faults.should_drop(link, usize::MAX);
+        faults.is_firewalled(self.dial_direction())
+            || (*self.blocked_link.lock() == Some(link) && drops_large_messages)
     }
 }
 
@@ -163,7 +162,7 @@ impl NetState {
             || self
                 .processes
                 .get(&process.host)
-                .is_some_and(|(boot, _)| *boot == process.boot)
+                .is_some_and(|(boot_number, _)| *boot_number == process.boot_number)
     }
 
     fn draw_delay(&mut self, link: Link) -> Duration {
@@ -184,7 +183,7 @@ impl NetState {
             delay += wait;
             wait *= 2;
         }
-        delay + self.faults.delay(link)
+        delay + self.faults.added_latency(link)
     }
 }
 
@@ -231,13 +230,14 @@ impl Net {
     }
 
     async fn look_up(self: Arc<Net>, name: String) -> io::Result<Vec<SocketAddr>> {
-        let lookups = self.state.lock().faults.dns;
-        match lookups {
+        let behavior = self.state.lock().faults.dns;
+        match behavior {
             DnsBehavior::Healthy => sleep(DELAY_MIN).await,
             DnsBehavior::Slow => sleep(LOOKUP_TIMEOUT).await,
             DnsBehavior::Failing => return Err(io::Error::other("the name server has failed")),
         }
 
+        // The only digits in a name such as `n2.test` are the number of the host.
         let host: Option<u8> = name
             .trim_matches(|c: char| !c.is_ascii_digit())
             .parse()
@@ -251,6 +251,7 @@ impl Net {
         format!("http://10.0.0.{}:2379", host + 1)
     }
 
+    /// The host at an address such as `10.0.0.1:2380`, which is host 0.
     fn parse_host(authority: &str) -> Option<Host> {
         let number: usize = authority
             .strip_prefix("10.0.0.")?
@@ -261,23 +262,23 @@ impl Net {
         number.checked_sub(1)
     }
 
-    /// Changes the weather until [`Net::end_weather_override`] is called with the returned number.
+    /// Changes the weather until [`Net::end_weather_override`] is called with the returned ID.
     pub(crate) fn override_weather(&self, weather: Weather) -> u64 {
         let mut state = self.state.lock();
-        let number = state
+        let override_id = state
             .weather_overrides
             .last()
             .map_or(0, |(last, _)| last + 1);
-        state.weather_overrides.push((number, weather));
-        number
+        state.weather_overrides.push((override_id, weather));
+        override_id
     }
 
     /// Ends one [`Net::override_weather`]. Others continue.
-    pub(crate) fn end_weather_override(&self, number: u64) {
+    pub(crate) fn end_weather_override(&self, override_id: u64) {
         self.state
             .lock()
             .weather_overrides
-            .retain(|(id, _)| *id != number);
+            .retain(|(id, _)| *id != override_id);
     }
 
     /// Connects a process to the network.
@@ -286,7 +287,7 @@ impl Net {
             .state
             .lock()
             .processes
-            .insert(process.host, (process.boot, ports));
+            .insert(process.host, (process.boot_number, ports));
         assert!(previous.is_none(), "a host runs only one process");
     }
 
@@ -322,7 +323,7 @@ impl Net {
     }
 
     /// Breaks the connections between two hosts.
-    pub(crate) fn reset_between(&self, first: Host, second: Host) {
+    pub(crate) fn reset_connections_between(&self, first: Host, second: Host) {
         for connection in self.connections() {
             if [(first, second), (second, first)]
                 .contains(&(connection.from.host, connection.to.host))
@@ -348,7 +349,7 @@ impl Net {
         {
             let mut state = self.state.lock();
             for link in links {
-                decrement(&mut state.cut_links, *link);
+                decrement_or_remove(&mut state.cut_links, *link);
             }
             state.record_heal(links.iter().flat_map(|(from, to)| [*from, *to]));
         }
@@ -366,7 +367,7 @@ impl Net {
     pub(crate) fn thaw(self: &Arc<Net>, host: Host) {
         {
             let mut state = self.state.lock();
-            decrement(&mut state.frozen_hosts, host);
+            decrement_or_remove(&mut state.frozen_hosts, host);
             state.record_heal([host]);
         }
         self.links_restored.notify_waiters();
@@ -374,14 +375,14 @@ impl Net {
     }
 
     /// Gives a link a fault, until [`Net::clear_faults`].
-    pub(crate) fn impair(self: &Arc<Net>, link: Link, fault: LinkFault) {
+    pub(crate) fn set_link_fault(self: &Arc<Net>, link: Link, fault: LinkFault) {
         self.state.lock().faults.links.insert(link, fault);
         self.break_blocked_connections(link);
     }
 
     /// Changes how name servers answer, until [`Net::clear_faults`].
-    pub(crate) fn set_dns_behavior(&self, lookups: DnsBehavior) {
-        self.state.lock().faults.dns = lookups;
+    pub(crate) fn set_dns_behavior(&self, behavior: DnsBehavior) {
+        self.state.lock().faults.dns = behavior;
     }
 
     /// Ends all link faults and DNS faults.
@@ -396,8 +397,14 @@ impl Net {
         });
     }
 
-    /// Waits until the faults of a link have let a message of a connection pass.
-    async fn transmit(self: &Arc<Net>, connection: &Connection, link: Link, bytes: usize) {
+    /// Delays a message of `bytes` according to the faults of its link: first for as long as the
+    /// connection is blocked, and then for the time that a low bandwidth needs to send it.
+    async fn wait_for_link_faults(
+        self: &Arc<Net>,
+        connection: &Connection,
+        link: Link,
+        bytes: usize,
+    ) {
         let is_dropped = self.state.lock().faults.should_drop(link, bytes);
         if is_dropped {
             *connection.blocked_link.lock() = Some(link);
@@ -472,8 +479,8 @@ impl Net {
         }
     }
 
-    /// Waits for as long as a message takes.
-    async fn wait_for_transit(&self, from: Host, to: Host) {
+    /// Waits for the random latency of one message, and then while the link is cut.
+    async fn wait_for_latency(&self, from: Host, to: Host) {
         let delay = self.state.lock().draw_delay((from, to));
         sleep(delay).await;
         self.wait_while_cut(from, to).await;
@@ -482,11 +489,11 @@ impl Net {
     async fn connect(&self, from: Process, route: &Route) -> io::Result<Arc<Connection>> {
         let to = route.resolve_host().await?;
         let handshake = async {
-            while self.state.lock().faults.is_closed((from.host, to)) {
+            while self.state.lock().faults.is_firewalled((from.host, to)) {
                 self.links_restored.notified().await;
             }
-            self.wait_for_transit(from.host, to).await;
-            self.wait_for_transit(to, from.host).await;
+            self.wait_for_latency(from.host, to).await;
+            self.wait_for_latency(to, from.host).await;
         };
         if timeout(route.connect_timeout, handshake).await.is_err() {
             return Err(io::ErrorKind::TimedOut.into());
@@ -496,15 +503,18 @@ impl Net {
         if !state.is_up(from) {
             return Err(io::Error::other("this process has ended"));
         }
-        let boot = state
+        let boot_number = state
             .processes
             .get(&to)
-            .map(|(boot, _)| *boot)
+            .map(|(boot_number, _)| *boot_number)
             .ok_or(io::ErrorKind::ConnectionRefused)?;
 
         let connection = Arc::new(Connection {
             from,
-            to: Process { host: to, boot },
+            to: Process {
+                host: to,
+                boot_number,
+            },
             broken: CancellationToken::new(),
             blocked_link: Mutex::default(),
         });
@@ -521,9 +531,10 @@ impl Net {
     ) -> Result<Response<Body>, Status> {
         let source = connection.from.host;
         let target = connection.to.host;
-        self.wait_for_transit(source, target).await;
+        self.wait_for_latency(source, target).await;
+        // The size of the HTTP headers is not simulated.
         let head_bytes = 0;
-        self.transmit(&connection, (source, target), head_bytes)
+        self.wait_for_link_faults(&connection, (source, target), head_bytes)
             .await;
 
         let ports = {
@@ -568,8 +579,8 @@ impl Net {
             Err(_) => return Err(connection_lost_error()),
         };
 
-        self.wait_for_transit(target, source).await;
-        self.transmit(&connection, (target, source), head_bytes)
+        self.wait_for_latency(target, source).await;
+        self.wait_for_link_faults(&connection, (target, source), head_bytes)
             .await;
         self.trace.record(&[
             target as u64,
@@ -593,22 +604,22 @@ impl Net {
             body: Some(body),
             in_flight: VecDeque::new(),
             last_arrival: Instant::now(),
-            is_first: true,
+            is_first_frame: true,
         };
         let frames = stream::unfold(transfer, |mut transfer| async move {
-            let frame = transfer.next().await?;
+            let frame = transfer.next_frame().await?;
             Some((frame, transfer))
         });
         Body::new(StreamBody::new(frames))
     }
 
     /// The function with which `process` opens connections.
-    pub(crate) fn dial(self: &Arc<Net>, process: Process, names: Arc<CachingResolver>) -> Dial {
+    pub(crate) fn dial(self: &Arc<Net>, process: Process, resolver: Arc<CachingResolver>) -> Dial {
         let net = self.clone();
         Arc::new(move |endpoint, _| {
             let route = Route {
                 address: endpoint.uri().host().unwrap_or_default().to_owned(),
-                names: Some(names.clone()),
+                resolver: Some(resolver.clone()),
                 connect_timeout: endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT),
             };
             net.transport(process, route, PortKind::Peers)
@@ -619,7 +630,7 @@ impl Net {
     pub(crate) fn client(self: &Arc<Net>, client: Host, node: Host) -> Transport {
         let process = Process {
             host: client,
-            boot: 0,
+            boot_number: 0,
         };
         self.client_in_process(process, &format!("10.0.0.{}", node + 1))
     }
@@ -628,12 +639,14 @@ impl Net {
     pub(crate) fn client_in_process(self: &Arc<Net>, process: Process, address: &str) -> Transport {
         let route = Route {
             address: address.to_owned(),
-            names: None,
+            resolver: None,
             connect_timeout: CONNECT_TIMEOUT,
         };
         self.transport(process, route, PortKind::Clients)
     }
 
+    /// A service that sends requests along `route`. It connects for the first request, and again
+    /// after the connection has broken.
     fn transport(self: &Arc<Net>, from: Process, route: Route, port_kind: PortKind) -> Transport {
         let route = Arc::new(route);
         let net = self.clone();
@@ -675,15 +688,15 @@ struct Route {
     /// An IP address or a name.
     address: String,
     /// `None` for clients, which only use IP addresses.
-    names: Option<Arc<CachingResolver>>,
+    resolver: Option<Arc<CachingResolver>>,
     connect_timeout: Duration,
 }
 
 impl Route {
     async fn resolve_host(&self) -> io::Result<Host> {
-        let host = match &self.names {
-            Some(names) if self.address.ends_with(".test") => {
-                let addresses = names.clone().resolve(self.address.clone()).await;
+        let host = match &self.resolver {
+            Some(resolver) if self.address.ends_with(".test") => {
+                let addresses = resolver.clone().resolve(self.address.clone()).await;
                 Net::parse_host(&addresses?[0].to_string())
             }
             _ => Net::parse_host(&self.address),
@@ -702,13 +715,15 @@ struct BodyTransfer {
     body: Option<Body>,
     /// The frames in transit, each with the time at which it is due.
     in_flight: VecDeque<(Instant, Result<Frame<Bytes>, Status>)>,
+    /// When the latest frame is due. Later frames must not overtake it.
     last_arrival: Instant,
-    /// The first frame arrives together with the head.
-    is_first: bool,
+    /// Whether no frame has been sent yet. The first frame arrives together with the HTTP headers.
+    is_first_frame: bool,
 }
 
 impl BodyTransfer {
-    async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+    /// Reads frames from the sender until the oldest frame in transit is due, and returns that one.
+    async fn next_frame(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let broken = self.connection.broken.clone();
         loop {
             let due = self.in_flight.front().map(|(due, _)| *due);
@@ -720,7 +735,7 @@ impl BodyTransfer {
                 biased;
                 frame = read_frame(&mut self.body), if self.in_flight.len() < WINDOW_FRAMES && self.body.is_some() => {
                     match frame {
-                        Some(frame) => self.send(frame),
+                        Some(frame) => self.schedule_arrival(frame),
                         None => self.body = None,
                     }
                 }
@@ -732,11 +747,11 @@ impl BodyTransfer {
         }
     }
 
-    fn send(&mut self, frame: Result<Frame<Bytes>, Status>) {
-        let is_first = std::mem::take(&mut self.is_first);
+    fn schedule_arrival(&mut self, frame: Result<Frame<Bytes>, Status>) {
+        let is_first_frame = std::mem::take(&mut self.is_first_frame);
         // The end of a body arrives together with its last frame.
         let is_end = !matches!(&frame, Ok(frame) if frame.is_data());
-        let delay = if is_first || is_end {
+        let delay = if is_first_frame || is_end {
             Duration::ZERO
         } else {
             self.net.state.lock().draw_delay(self.link)
@@ -746,6 +761,8 @@ impl BodyTransfer {
         self.in_flight.push_back((self.last_arrival, frame));
     }
 
+    /// Returns the oldest frame in transit once it has passed the link, or an error if the
+    /// connection breaks first.
     async fn deliver(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let (from, to) = self.link;
         let broken = self.connection.broken.clone();
@@ -758,7 +775,8 @@ impl BodyTransfer {
         let net = self.net.clone();
         let connection = self.connection.clone();
         let transmission = async {
-            net.transmit(&connection, (from, to), bytes).await;
+            net.wait_for_link_faults(&connection, (from, to), bytes)
+                .await;
             net.wait_while_cut(from, to).await;
         };
         tokio::select! {
@@ -767,21 +785,21 @@ impl BodyTransfer {
             () = transmission => {}
         }
 
-        let is_up = {
+        let are_both_up = {
             let state = self.net.state.lock();
             state.is_up(self.connection.from) && state.is_up(self.connection.to)
         };
-        if !is_up {
+        if !are_both_up {
             broken.cancelled().await;
             return self.abort();
         }
 
         let (_, frame) = self.in_flight.pop_front()?;
         if let Ok(frame) = &frame {
-            let data = frame.data_ref().map_or(0, |data| crc32c::crc32c(data));
+            let checksum = frame.data_ref().map_or(0, |data| crc32c::crc32c(data));
             self.net
                 .trace
-                .record(&[from as u64, to as u64, u64::from(data)]);
+                .record(&[from as u64, to as u64, u64::from(checksum)]);
         }
         Some(frame)
     }
@@ -804,7 +822,7 @@ fn connection_lost_error() -> Status {
     Status::unavailable("the connection broke")
 }
 
-fn decrement<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) {
+fn decrement_or_remove<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) {
     if let Some(count) = counts.get_mut(&key) {
         *count -= 1;
         if *count == 0 {

@@ -1,6 +1,5 @@
-//! Clients that import, undo and revert keys of their own, all at once.
-//!
-//! Each such request is a *rewrite*. Its `Ending` is `Needless` if there was nothing to change.
+//! Clients that act as operators: they concurrently import, undo and revert keys under a prefix
+//! that no other client uses. Each such request is a *rewrite*.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,10 +21,10 @@ use crate::{
 
 const PREFIX: &str = "u/";
 const KEY_COUNT: u64 = 6;
-/// With fewer rewrites that have written, a run proves nothing.
+/// A run fails if fewer rewrites have changed the store, because it has then tested too little.
 const APPLIED_REWRITES_MIN: usize = 5;
 
-/// What operators have done so far.
+/// The rewrites that operators have sent so far, each with its outcome.
 pub(crate) type RewriteHistory = Arc<Mutex<Vec<(Rewrite, Ending)>>>;
 
 /// Sends random rewrites until the client is told to stop.
@@ -41,6 +40,7 @@ pub(crate) async fn run(mut client: Client, requests: RewriteHistory) {
         let response = response.ok().flatten().unwrap_or_default();
         let outcome = match (response["applied"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => Ending::Wrote(revision),
+            // There was nothing to change.
             (Some(false), Some(revision)) => Ending::Needless(revision),
             _ if response["outcome"] == "not executed" => Ending::Refused,
             _ => Ending::Unknown,
@@ -56,24 +56,24 @@ pub(crate) async fn run(mut client: Client, requests: RewriteHistory) {
 
 fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
     let requests = requests.lock();
-    let written = requests
+    let written_revisions = requests
         .iter()
         .rev()
         .filter_map(|(_, outcome)| match outcome {
             Ending::Wrote(revision) => Some(*revision),
             _ => None,
         });
-    let recent: Vec<u64> = written.take(3).collect();
+    let recent_revisions: Vec<u64> = written_revisions.take(3).collect();
 
     match client.random.below(3) {
-        0 if !recent.is_empty() => {
-            let revision = *client.random.pick(&recent);
+        0 if !recent_revisions.is_empty() => {
+            let revision = *client.random.pick(&recent_revisions);
             let force = client.random.chance_percent(30);
             Rewrite::Undo(revision, force)
         }
-        1 if !recent.is_empty() => {
+        1 if !recent_revisions.is_empty() => {
             // Reverts to the state just after a recent rewrite, or just before it.
-            Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2))
+            Rewrite::Revert(*client.random.pick(&recent_revisions) - client.random.below(2))
         }
         _ => {
             let keys = (0..3).map(|_| {
@@ -89,7 +89,7 @@ fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
     }
 }
 
-/// The body of the response, if there is one.
+/// Sends a rewrite to a random node, and returns the JSON body of the response, if there is one.
 async fn send(client: &mut Client, rewrite: &Rewrite) -> Option<Value> {
     let (target, body) = match rewrite {
         Rewrite::Undo(revision, force) => (

@@ -15,9 +15,10 @@ pub(crate) const WARM_UP: Duration = Duration::from_secs(2);
 /// The duration of the faults, within which the status must report them.
 pub(crate) const FAULT_DURATION: Duration = Duration::from_secs(15);
 
-/// The faults of a run. Members are numbered from the one that leads when they begin.
+/// The faults of a run. Member 0 is the one that leads when the faults begin.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Outage {
+    /// The number of members.
     pub nodes: usize,
     /// The healthy majority. Empty if all members share the fault, which then must not cause an
     /// election.
@@ -32,9 +33,11 @@ pub(crate) struct Outage {
 pub(crate) enum OutageFault {
     /// A degraded link. `LinkFault::Far` adds latency.
     Flawed(Link, LinkFault),
+    /// A link on which nothing arrives.
     Cut(Link),
     Killed(usize),
     PoweredOff(usize),
+    /// The member's network and the disk of its log are blocked.
     Frozen(usize),
     LogStalls(usize),
     StoreStalls(usize),
@@ -44,11 +47,11 @@ pub(crate) enum OutageFault {
 
 impl Outage {
     /// The duration of a run, in seconds.
-    pub(crate) const RUN_S: u64 = WARM_UP.as_secs() + FAULT_DURATION.as_secs();
+    pub(crate) const RUN_DURATION_S: u64 = WARM_UP.as_secs() + FAULT_DURATION.as_secs();
 
     pub(crate) fn draw(random: &mut Random, nodes: usize) -> Outage {
         if random.chance_percent(10) {
-            return Outage::draw_shared(random, nodes);
+            return Outage::draw_for_all_members(random, nodes);
         }
 
         // The leader, which is member 0, is usually faulty, because its faults matter most.
@@ -80,7 +83,7 @@ impl Outage {
     }
 
     /// Draws a fault that affects all members alike.
-    fn draw_shared(random: &mut Random, nodes: usize) -> Outage {
+    fn draw_for_all_members(random: &mut Random, nodes: usize) -> Outage {
         let on_all_links = |fault| {
             let links = (0..nodes).flat_map(|node| links_from(node, nodes));
             links.map(|link| OutageFault::Flawed(link, fault)).collect()
@@ -109,14 +112,14 @@ impl Outage {
     }
 
     pub(crate) fn is_down(&self, node: usize) -> bool {
-        let faults = [
+        let down_faults = [
             OutageFault::Killed,
             OutageFault::PoweredOff,
             OutageFault::Frozen,
         ];
-        faults
+        down_faults
             .iter()
-            .any(|fault| self.faults.contains(&fault(node)))
+            .any(|fault_of| self.faults.contains(&fault_of(node)))
     }
 
     pub(crate) fn has_low_bandwidth_link(&self) -> bool {
@@ -159,13 +162,16 @@ fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<Out
         // One kind of fault on all links of the member, in one direction or in both.
         3..=6 => {
             let links = random.pick(&[outgoing, incoming, both]).clone();
-            links.into_iter().map(draw_link_fault(random)).collect()
+            links
+                .into_iter()
+                .map(draw_link_fault_constructor(random))
+                .collect()
         }
         // One kind of fault in both directions between the member and one peer.
         7 => {
             let (from, to) = *random.pick(&outgoing);
             [(from, to), (to, from)]
-                .map(draw_link_fault(random))
+                .map(draw_link_fault_constructor(random))
                 .to_vec()
         }
         // Independent faults on a random subset of the member's links.
@@ -173,7 +179,7 @@ fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<Out
             let mut faults = Vec::new();
             for link in both {
                 if random.chance_percent(40) {
-                    faults.push(draw_link_fault(random)(link));
+                    faults.push(draw_link_fault_constructor(random)(link));
                 }
             }
             faults
@@ -182,7 +188,7 @@ fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<Out
 }
 
 /// Draws a kind of fault, and returns a function that creates it for a link.
-fn draw_link_fault(random: &mut Random) -> impl Fn(Link) -> OutageFault + use<> {
+fn draw_link_fault_constructor(random: &mut Random) -> impl Fn(Link) -> OutageFault + use<> {
     let fault = match random.below(5) {
         0 => Some(LinkFault::DropsLarge),
         1 => Some(LinkFault::Closed),
@@ -192,6 +198,7 @@ fn draw_link_fault(random: &mut Random) -> impl Fn(Link) -> OutageFault + use<> 
         3 => Some(LinkFault::LowBandwidth {
             bytes_per_s: random.in_range(50_000..500_000),
         }),
+        // The link is cut instead of degraded.
         _ => None,
     };
     move |link| {

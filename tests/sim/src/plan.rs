@@ -39,10 +39,10 @@ pub(crate) struct Plan {
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ClusterSettings {
-    /// The machine of the first founder (initial member). The other founders have the next numbers.
+    /// The machine of the first initial member. The others have the next numbers.
     #[serde(default)]
     pub first_host: usize,
-    /// Number of founders.
+    /// Number of initial members.
     pub nodes: usize,
     /// `--heartbeat-interval`.
     pub heartbeat_ms: u64,
@@ -196,11 +196,11 @@ pub(crate) enum Fault {
         for_ms: u64,
     },
     /// During a change of the membership, the leader is killed each time that it has appended a
-    /// step.
+    /// membership entry.
     CrashedChange {
         /// The change.
         change: Box<Fault>,
-        /// The crash of the leader at each step.
+        /// The crashes of the leader, one for each membership entry.
         blows: Vec<LeaderCrash>,
     },
     /// Bits flip in the store of a node.
@@ -235,8 +235,8 @@ pub(crate) struct LeaderCrash {
 }
 
 impl Plan {
-    /// Adds operators to the plan. They need the whole history, and write keys that a watcher of
-    /// all keys would not expect.
+    /// Adds clients that import, undo and revert. They need the whole history, and write keys that
+    /// a watcher of all keys would not expect, so compactions and watchers are turned off.
     pub(crate) fn with_operators(mut self) -> Plan {
         self.load.operators = 3;
         self.load.compaction_ms_max = 0;
@@ -247,7 +247,7 @@ impl Plan {
     /// The seed's cluster with the default timeouts, and an outage instead of the scheduled faults.
     pub(crate) fn for_outage(seed: u64) -> Plan {
         let mut random = Random::for_purpose(seed, "outage");
-        let mut plan = Plan::random(seed, Outage::RUN_S);
+        let mut plan = Plan::random(seed, Outage::RUN_DURATION_S);
         plan.cluster.nodes = *random.pick(&[3, 5]);
         let outage = Outage::draw(&mut random, plan.cluster.nodes);
 
@@ -269,7 +269,7 @@ impl Plan {
         };
 
         // The clients that measure availability write keys too, so no watcher can cover all keys.
-        // Tenants need such a watcher to resolve their unknown outcomes.
+        // Clients with leases (`tenants`) need such a watcher to resolve their unknown outcomes.
         plan.load = Load {
             clients: 3,
             watchers: 1,
@@ -287,7 +287,7 @@ impl Plan {
         }
     }
 
-    /// Whether keys are written that the history does not mention.
+    /// Whether some clients write keys without recording that in the history of requests.
     pub(crate) fn has_unrecorded_writes(&self) -> bool {
         self.load.operators > 0 || self.outage.is_some()
     }
@@ -389,13 +389,14 @@ impl Plan {
 /// How long a shortened run continues after its last fault has ended, in seconds.
 const AFTER_LAST_FAULT_S: u64 = 30;
 
-/// Maximum delay of a thread, and maximum duration of a sync, on a busy machine.
+/// Maximum delay of a thread on a busy machine.
 const BUSY_DELAY_MS_MAX: u64 = 400;
+/// Maximum extra duration of a sync on a busy machine.
 const BUSY_SYNC_MS_MAX: u64 = 600;
 
 impl ClusterSettings {
-    /// The machine of the standby. Its number comes after those of the founders and of the nodes
-    /// that may join.
+    /// The machine of the standby. Its number comes after those of the initial members and of the
+    /// nodes that may join.
     pub(crate) fn standby_host(&self) -> usize {
         self.nodes + JOINERS_MAX
     }
@@ -433,8 +434,10 @@ impl ClusterSettings {
             sync_ms_max: *random.pick(&[1, 2, 5, 20, heartbeat_ms / 2]),
             drift_ppm: (0..nodes + JOINERS_MAX)
                 .map(|_| {
-                    random.below(SLOW_PPM_MAX + FAST_PPM_MAX).cast_signed()
-                        - SLOW_PPM_MAX.cast_signed()
+                    random
+                        .below(SLOW_CLOCK_PPM_MAX + FAST_CLOCK_PPM_MAX)
+                        .cast_signed()
+                        - SLOW_CLOCK_PPM_MAX.cast_signed()
                 })
                 .collect(),
             weather: Weather {
@@ -453,11 +456,11 @@ impl ClusterSettings {
 
 /// Maximum number of nodes that join during a run.
 pub(crate) const JOINERS_MAX: usize = 3;
-/// How slow a clock can be, in parts per million: a bad quartz.
-const SLOW_PPM_MAX: u64 = 500;
+/// How slow a clock can be, in parts per million: that of a poor oscillator.
+const SLOW_CLOCK_PPM_MAX: u64 = 500;
 /// How fast a clock can be, in parts per million. Leases can expire early by as much as the clocks
 /// differ, and the checker has no tolerance for this.
-const FAST_PPM_MAX: u64 = 20;
+const FAST_CLOCK_PPM_MAX: u64 = 20;
 
 /// Chooses the kinds of faults in a run, their number and their times.
 fn draw_faults(
@@ -465,54 +468,50 @@ fn draw_faults(
     cluster: &ClusterSettings,
     duration_ms: u64,
 ) -> Vec<ScheduledFault> {
-    let kinds: Vec<u64> = (0..FAULT_KINDS)
+    let kinds: Vec<u64> = (0..FAULT_KIND_COUNT)
         .filter(|_| random.chance_percent(40))
         .collect();
     if kinds.is_empty() {
         return Vec::new();
     }
 
-    let pause_ms = *random.pick(&[2_000, 5_000, 15_000, 30_000]);
-    let longest_ms = *random.pick(&[1_000, 5_000, 20_000]);
+    let mean_pause_ms = *random.pick(&[2_000, 5_000, 15_000, 30_000]);
+    let fault_duration_ms_max = *random.pick(&[1_000, 5_000, 20_000]);
     let mut node_count = cluster.nodes;
     let mut faults = Vec::new();
-    let mut at_ms = random.in_range(1..pause_ms);
+    let mut at_ms = random.in_range(1..mean_pause_ms);
 
     while at_ms < duration_ms {
         let kind = *random.pick(&kinds);
-        let for_ms = random.in_range(50..longest_ms);
-        if let Some(fault) = draw_fault(random, kind, cluster, &mut node_count, for_ms) {
-            faults.push(ScheduledFault { at_ms, fault });
-        }
-        at_ms += random.in_range(1..2 * pause_ms);
+        let for_ms = random.in_range(50..fault_duration_ms_max);
+        let fault = draw_fault(random, kind, cluster, &mut node_count, for_ms);
+        faults.push(ScheduledFault { at_ms, fault });
+        at_ms += random.in_range(1..2 * mean_pause_ms);
     }
     faults
 }
 
 /// The number of kinds that `draw_fault` distinguishes.
-const FAULT_KINDS: u64 = 15;
+const FAULT_KIND_COUNT: u64 = 15;
 
-/// Draws a fault of a `kind` below [`FAULT_KINDS`]. The result is always `Some`. A join increases
-/// `node_count`.
+/// Draws a fault of a `kind` below [`FAULT_KIND_COUNT`]. A join increases `node_count`.
 fn draw_fault(
     random: &mut Random,
     kind: u64,
     cluster: &ClusterSettings,
     node_count: &mut usize,
     for_ms: u64,
-) -> Option<Fault> {
+) -> Fault {
     let nodes = *node_count;
     let node = random.below(nodes as u64) as usize;
 
-    Some(match kind {
-        // A partition in both directions.
+    match kind {
         0 => Fault::Cut {
-            links: partition_links(nodes, &draw_node_subset(random, nodes), true),
+            links: partition_links(nodes, &draw_node_subset(random, nodes), Direction::Both),
             for_ms,
         },
-        // A partition in one direction.
         1 => Fault::Cut {
-            links: partition_links(nodes, &draw_node_subset(random, nodes), false),
+            links: partition_links(nodes, &draw_node_subset(random, nodes), Direction::Outgoing),
             for_ms,
         },
         2 => Fault::Cut {
@@ -520,7 +519,7 @@ fn draw_fault(
             for_ms,
         },
         3 => Fault::Cut {
-            links: partition_links(nodes, &[node], true),
+            links: partition_links(nodes, &[node], Direction::Both),
             for_ms,
         },
         4 | 5 => Fault::Kill { node, for_ms },
@@ -553,14 +552,13 @@ fn draw_fault(
         },
         12 => Fault::Reset { node },
         13 => Fault::Transfer { to: node },
-        // The last kind changes the membership. A node can join only while a machine is left for
-        // it.
+        // The last kind changes the membership. A node can join only if there is an unused machine.
         _ if nodes < cluster.nodes + JOINERS_MAX && random.chance_percent(60) => {
             *node_count += 1;
             Fault::Join { node: nodes }
         }
         _ => Fault::Remove { node },
-    })
+    }
 }
 
 /// A random selection of at least one node, but not all.
@@ -572,13 +570,20 @@ fn draw_node_subset(random: &mut Random, nodes: usize) -> Vec<usize> {
         .collect()
 }
 
-/// The links from `side` to all other nodes, and if `both_ways`, also in the other direction.
-fn partition_links(nodes: usize, side: &[usize], both_ways: bool) -> Vec<(usize, usize)> {
+/// Which of the links of one side a partition cuts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Outgoing,
+    Both,
+}
+
+/// The links between `side` and all other nodes.
+fn partition_links(nodes: usize, side: &[usize], direction: Direction) -> Vec<(usize, usize)> {
     let mut links = Vec::new();
     for &from in side {
         for to in (0..nodes).filter(|node| !side.contains(node)) {
             links.push((from, to));
-            if both_ways {
+            if direction == Direction::Both {
                 links.push((to, from));
             }
         }

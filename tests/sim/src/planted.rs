@@ -31,21 +31,22 @@ pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs seeds with each mistake until one fails that succeeds without it, and prints the table. The
-/// exit code is a failure if a mistake is not found.
+/// For each mistake in `names`, or for all if that is empty, runs seeds until one fails with the
+/// mistake and succeeds without it. Prints the results as a table. The exit code is a failure if a
+/// mistake is not found.
 ///
 /// # Errors
 /// If a run cannot be started.
 pub(crate) fn measure_detection(
     names: &[String],
     first_seed: u64,
-    seeds: u64,
+    seed_count: u64,
     seconds: u64,
 ) -> anyhow::Result<ExitCode> {
     println!("| mistake | description | similar to | found by | runs | seconds | seed |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
 
-    let mut missed = 0;
+    let mut undetected_count = 0;
     let selected = MISTAKES
         .iter()
         .filter(|mistake| names.is_empty() || names.iter().any(|name| name == mistake.name));
@@ -56,11 +57,11 @@ pub(crate) fn measure_detection(
     } in selected
     {
         let started_at = Instant::now();
-        let found = (first_seed..first_seed + seeds)
+        let detection = (first_seed..first_seed + seed_count)
             .find_map(|seed| find_violation(seed, seconds, name).transpose());
         let elapsed_s = started_at.elapsed().as_secs_f64();
 
-        match found.transpose()? {
+        match detection.transpose()? {
             Some((seed, violation)) => {
                 let runs = seed - first_seed + 1;
                 let violation = abbreviate(&violation);
@@ -69,22 +70,22 @@ pub(crate) fn measure_detection(
                 );
             }
             None => {
-                missed += 1;
+                undetected_count += 1;
                 println!(
-                    "| `{name}` | {description} | {similar_issues} | **nothing** | {seeds} | {elapsed_s:.1} | |"
+                    "| `{name}` | {description} | {similar_issues} | **nothing** | {seed_count} | {elapsed_s:.1} | |"
                 );
             }
         }
     }
 
-    Ok(if missed == 0 {
+    Ok(if undetected_count == 0 {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
 }
 
-/// The first violation in a run with a mistake, if the same run without it has none.
+/// The seed and the first violation of a run with a mistake, if the same run without it has none.
 fn find_violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
     let mut flags = vec![format!("--seconds={seconds}")];
     // Some bugs only have an effect in a special kind of run.

@@ -20,14 +20,14 @@ use crate::run::Outcome;
 /// How to start this program from the repository.
 pub(crate) const PROGRAM: &str = "cargo run --release -p quorate-sim --";
 
-/// Limit for the real time of a run. A run limits its own CPU time, which does not end a deadlock.
+/// Limit for the real time of a run. A run also limits its own CPU time, but a deadlock uses none.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// A running simulation.
 pub(crate) struct ChildRun(Child);
 
 impl ChildRun {
-    /// Runs a seed with flags of `run`.
+    /// Starts this program's `run` subcommand for a seed, with additional `flags`.
     ///
     /// # Errors
     /// If the process cannot be started.
@@ -69,7 +69,7 @@ impl ChildRun {
         thread::spawn(move || {
             let mut json = Vec::new();
             let read = output.read_to_end(&mut json);
-            // After a timeout, nobody receives the output.
+            // The receiver has been dropped if the run has timed out.
             let _ = sender.send(read.map(|_| json));
         });
 

@@ -2,6 +2,9 @@
 
 use std::{ops::Range, time::Duration};
 
+/// The multiplier of the 64-bit FNV hash.
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
 /// A stream of numbers.
 #[derive(Debug, Clone)]
 pub(crate) struct Random(u64);
@@ -16,13 +19,13 @@ impl Random {
     pub(crate) fn for_purpose(seed: u64, purpose: &str) -> Random {
         let mut mixed = Random(seed);
         for byte in purpose.bytes() {
-            mixed.0 ^= u64::from(byte).wrapping_mul(0x0100_0000_01b3);
+            mixed.0 ^= u64::from(byte).wrapping_mul(FNV_PRIME);
             mixed.0 = mixed.next();
         }
         mixed
     }
 
-    /// The next number.
+    /// The next number. The constants and shifts are those of splitmix64.
     #[allow(
         clippy::should_implement_trait,
         reason = "the stream never ends, so callers would have to unwrap every item"
@@ -47,12 +50,9 @@ impl Random {
 
     /// A duration in a range, in whole microseconds. An empty range yields its start.
     pub(crate) fn duration_in(&mut self, range: Range<Duration>) -> Duration {
-        let to_micros = |duration: Duration| duration.as_micros() as u64;
-        Duration::from_micros(
-            self.in_range(
-                to_micros(range.start)..to_micros(range.end).max(to_micros(range.start) + 1),
-            ),
-        )
+        let start_us = range.start.as_micros() as u64;
+        let end_us = (range.end.as_micros() as u64).max(start_us + 1);
+        Duration::from_micros(self.in_range(start_us..end_us))
     }
 
     /// True with a probability of `percent`.

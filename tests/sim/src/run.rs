@@ -35,9 +35,10 @@ use crate::{
     watchers::{WatchProgress, Watcher},
 };
 
-/// Every node must serve reads within this time of the start, and of the last fault.
+/// Every node must serve reads within this time after the start, and again after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// First client number of each kind.
+
+// Client numbers. Ordinary clients count from 0, and each other kind has its own range.
 const FIRST_LEASE_CLIENT: u32 = 100;
 const FIRST_WATCHER: u32 = 200;
 const FIRST_OPERATOR: u32 = 300;
@@ -46,6 +47,7 @@ const QUOTA_PROBE: u32 = 701;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
 const LAST_WRITER: u32 = READER + 1;
+
 /// Each watch must receive the last write within this time.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -144,8 +146,8 @@ impl Run {
 
     /// Executes the plan and returns the outcome with the history.
     pub(crate) async fn execute(mut self) -> (Outcome, Vec<Record>) {
-        let founders = self.plan.cluster.nodes;
-        for machine in self.cluster.lock().await.iter_mut().take(founders) {
+        let initial_members = self.plan.cluster.nodes;
+        for machine in self.cluster.lock().await.iter_mut().take(initial_members) {
             machine.start();
         }
         if let Some(standby) = &mut self.standby {
@@ -159,7 +161,7 @@ impl Run {
             let (mut watchers, watch_progress) = self.start_watchers(&shutdown);
 
             let term_before = self.latest_term().await;
-            match self.probe_quotas().await {
+            match self.check_quota_enforcement().await {
                 Ok(()) => self.run_with_faults().await,
                 Err(violation) => self.verdict.add_violation(violation.to_owned()),
             }
@@ -170,7 +172,7 @@ impl Run {
                 ));
             }
 
-            if self.recover_cluster().await {
+            if self.restart_members_and_wait_until_serving().await {
                 self.check_watches_receive_last_write(&watch_progress).await;
                 self.check_rewrites().await;
                 self.check_standby().await;
@@ -179,8 +181,8 @@ impl Run {
             shutdown.cancel();
             while watchers.join_next().await.is_some() {}
             checker.abort();
-            let is_last = true;
-            invariants.check(is_last).await;
+            let is_final_check = true;
+            invariants.check(is_final_check).await;
         }
 
         let history = std::mem::take(&mut *self.history.lock());
@@ -189,7 +191,7 @@ impl Run {
 
     /// If the plan has quotas, checks before any fault that a full quota rejects writes, and that a
     /// compaction frees it.
-    async fn probe_quotas(&self) -> Result<(), &'static str> {
+    async fn check_quota_enforcement(&self) -> Result<(), &'static str> {
         if !self.plan.has_quotas {
             return Ok(());
         }
@@ -218,7 +220,7 @@ impl Run {
         }
     }
 
-    /// The latest term with a leader.
+    /// The latest term in which any node has known a leader.
     async fn latest_term(&self) -> u64 {
         let cluster = self.cluster.lock().await;
         let terms_and_leaders = cluster
@@ -306,9 +308,9 @@ impl Run {
         }
     }
 
-    /// Starts the founders that are down and were not removed. Returns whether all members then
-    /// serve reads in time.
-    async fn recover_cluster(&self) -> bool {
+    /// Called after the last fault. Starts the initial members that are down and were not removed.
+    /// Returns whether all members then serve reads in time.
+    async fn restart_members_and_wait_until_serving(&self) -> bool {
         self.trace.log(format_args!("peace"));
         for machine in self
             .cluster
@@ -322,7 +324,7 @@ impl Run {
         self.wait_until_all_serve("the last fault").await
     }
 
-    /// Starts the clients that watch: one for all keys, others for a part.
+    /// Starts the clients that watch: one for all keys, and the others for a subset.
     fn start_watchers(&self, shutdown: &CancellationToken) -> (JoinSet<()>, WatchProgress) {
         let mut watchers = JoinSet::new();
         let watch_progress = WatchProgress::default();
@@ -365,16 +367,17 @@ impl Run {
 
         let deadline = Instant::now() + LAST_EVENT_TIMEOUT;
         for number in 0..self.plan.load.watchers {
-            let watch = u64::from(FIRST_WATCHER) + number;
+            let watcher_number = u64::from(FIRST_WATCHER) + number;
+            // `watch_progress` has the latest revision that each watcher has received.
             while watch_progress
                 .lock()
-                .get(&watch)
+                .get(&watcher_number)
                 .is_none_or(|revision| *revision < written.revision)
             {
                 if Instant::now() > deadline {
-                    return self
-                        .verdict
-                        .add_violation(format!("watch {watch} has not received the last write"));
+                    return self.verdict.add_violation(format!(
+                        "watch {watcher_number} has not received the last write"
+                    ));
                 }
                 sleep(Duration::from_millis(100)).await;
             }
@@ -382,8 +385,8 @@ impl Run {
     }
 
     /// Waits until every member responds to a linearizable read. After a timeout, records a
-    /// violation that names the event `since`, and returns `false`.
-    async fn wait_until_all_serve(&self, since: &str) -> bool {
+    /// violation that names the preceding event, and returns `false`.
+    async fn wait_until_all_serve(&self, event_name: &str) -> bool {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut reader = self.client(READER);
         let mut pending: Vec<Host> = self.serving_hosts.lock().clone();
@@ -400,7 +403,7 @@ impl Run {
             } else if Instant::now() > deadline {
                 let after_s = RECOVERY_TIMEOUT.as_secs();
                 self.verdict.add_violation(format!(
-                    "node {node} does not respond {after_s} s after {since}"
+                    "node {node} does not respond {after_s} s after {event_name}"
                 ));
                 return false;
             } else {
@@ -411,7 +414,7 @@ impl Run {
     }
 
     fn outcome(&self, history: &[Record]) -> Outcome {
-        let (trace, event_count) = self.trace.hash_and_event_count();
+        let (trace_hash, event_count) = self.trace.hash_and_event_count();
         let acknowledged = history
             .iter()
             .filter(|record| record.answer().is_some())
@@ -427,7 +430,7 @@ impl Run {
 
         Outcome {
             seed: self.plan.seed,
-            trace,
+            trace: trace_hash,
             notes: event_count,
             simulated_ms: self.trace.now_ns() / 1_000_000,
             operations: history.len() as u64,

@@ -30,6 +30,7 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Disks {
     pub(super) log: SimDisk,
     pub(super) store: SimDir,
+    /// The file with the node's IDs and the last known members.
     pub(super) identity: StoredIdentity,
 }
 
@@ -55,10 +56,10 @@ impl Disks {
     /// The disks that `quorate recover` creates from these, given the hash of the backup that it
     /// has written.
     pub(crate) fn to_recovered(&self, backup_hash: String) -> Disks {
-        let survivor = self.identity.lock();
-        let identity = survivor.as_ref().map(|survivor| {
-            let member = survivor.members[&survivor.node_id].clone();
-            recovered_identity(survivor, member, backup_hash)
+        let old_identity = self.identity.lock();
+        let identity = old_identity.as_ref().map(|old_identity| {
+            let member = old_identity.members[&old_identity.node_id].clone();
+            recovered_identity(old_identity, member, backup_hash)
         });
         Disks {
             identity: Arc::new(Mutex::new(identity)),
@@ -118,18 +119,20 @@ pub(super) fn store_options(cluster_id: Option<u64>) -> kv_store::Options {
     }
 }
 
-/// The speed of a disk.
+/// The latency of a disk, and the faults that currently block it.
 pub(crate) struct DiskTiming {
     pub(super) random: Mutex<Random>,
     pub(super) sync_ms_max: AtomicU64,
     /// The number of faults that currently freeze the disk.
     pub(super) freeze_count: AtomicU64,
+    /// Notified when one of those faults ends.
     pub(super) thawed: Notify,
     /// Whether a fault keeps the store from writing: `drive_store` then does no work.
     pub(super) is_store_stalled: AtomicBool,
 }
 
 impl DiskTiming {
+    /// Waits for the random latency of one sync, and then until the disk is not frozen.
     pub(super) async fn wait_for_sync(&self) {
         let sync_ms_max = self.sync_ms_max.load(Ordering::Relaxed);
         let latency = Duration::from_millis(self.random.lock().in_range(0..sync_ms_max + 1));
@@ -145,13 +148,13 @@ impl DiskTiming {
 pub(super) async fn run_log_writer(
     wal: Wal,
     durability: Arc<DurabilityChecker>,
-    requested: Arc<Notify>,
+    work_requested: Arc<Notify>,
     timing: Arc<DiskTiming>,
     killed: CancellationToken,
 ) {
     let driver = async {
         loop {
-            requested.notified().await;
+            work_requested.notified().await;
             timing.wait_for_sync().await;
             loop {
                 match wal.drive() {
@@ -177,7 +180,7 @@ pub(crate) async fn drive_store(store: Store, disk: &DiskTiming) {
         if disk.is_store_stalled.load(Ordering::Relaxed) {
             continue;
         }
-        // If the store fails, the next apply reports it.
+        // `drive` returns whether it had work to do. If it fails, the next apply reports the error.
         while let Ok(true) = store.drive() {}
     }
 }

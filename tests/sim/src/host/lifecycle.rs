@@ -16,11 +16,12 @@ use crate::{
     verdict::Verdict,
 };
 
-/// Parts of the messages of a running node after which the program restarts it instead of exiting.
-/// They mean that its log has diverged from the cluster's, or that its disk was rolled back.
-const RESTART_MESSAGES: [&str; 2] = ["the history of this member has forked", "older copy"];
+/// If a running node fails with a message that contains one of these, the program restarts it
+/// instead of exiting. Its log has then diverged from the cluster's, or its disk was rolled back.
+const RESTART_REASON_SUBSTRINGS: [&str; 2] =
+    ["the history of this member has forked", "older copy"];
 
-/// Why a process on a supervised machine has ended by itself.
+/// Why a process on a supervised machine has exited without being stopped or killed.
 pub(crate) enum Exit {
     /// The program would start its node again at once.
     Restart(String),
@@ -38,7 +39,7 @@ pub(super) enum StopMode {
 
 /// Starts a node, runs it until it is stopped or fails, and reports its exit.
 pub(super) struct ProcessLifecycle {
-    /// Starts and stops the node. `abandon` ends it at once, as in a crash.
+    /// The handle that starts and stops the node. `abandon` ends it at once, as in a crash.
     pub(super) running: Running,
     pub(super) env: Env,
     /// Shared with the machine. Holds the node from its start until it begins to stop.
@@ -80,7 +81,8 @@ impl ProcessLifecycle {
                         .record_node_failure(host, &format!("it does not start: {reason}"));
                 }
                 self.net.detach(self.process, closes_connections);
-                self.running.abandon(None).await;
+                let started_node = None;
+                self.running.abandon(started_node).await;
                 return exit;
             }
         };
@@ -91,7 +93,7 @@ impl ProcessLifecycle {
             stop_mode = &mut self.stop_receiver => (stop_mode, None),
             // Does the work of the store's background thread, and never completes.
             () = drive_store(node.store().clone(), &self.disk) => (Ok(StopMode::Abrupt), None),
-            // The program shuts down in this case as well.
+            // The real program also shuts down gracefully when its node fails.
             reason = node.failed() => (Ok(StopMode::Graceful), Some(reason)),
         };
         if !is_supervised && let Some(reason) = &failure {
@@ -108,7 +110,9 @@ impl ProcessLifecycle {
         }
 
         let reason = failure?;
-        let should_restart = RESTART_MESSAGES.iter().any(|part| reason.contains(part));
+        let should_restart = RESTART_REASON_SUBSTRINGS
+            .iter()
+            .any(|part| reason.contains(part));
         Some(if should_restart {
             Exit::Restart(reason)
         } else {
@@ -117,8 +121,8 @@ impl ProcessLifecycle {
     }
 }
 
-/// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it
-/// gives up its membership.
+/// Starts a node. If that fails and `may_rejoin` is set, `prepare_rejoin` decides, as in the real
+/// program, whether the node gives up its membership and restarts as a new member.
 async fn start_node(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
     let error = match running.start(env.clone()).await {
         Ok(node) => return Ok(node),

@@ -1,8 +1,5 @@
 //! A simulated machine, with disks that outlive its processes, and the node process if it is
 //! running.
-//!
-//! The `Verdict` collects the violations of a run. The *identity* is the file with a node's IDs and
-//! the last known members.
 
 pub(crate) mod disks;
 mod lifecycle;
@@ -61,19 +58,21 @@ pub(crate) struct Machine {
     pub host: Host,
     net: Arc<Net>,
     trace: Arc<Trace>,
+    /// Collects the violations of the run.
     verdict: Arc<Verdict>,
     cluster: ClusterSettings,
     storage: ExternalStorage,
     log: SimDisk,
     durability: Arc<DurabilityChecker>,
     store: SimDir,
-    /// Copied at each start, so that remaining tasks of an earlier process cannot change it.
+    /// The file with the node's IDs and the last known members. It is copied at each start, so that
+    /// remaining tasks of an earlier process cannot change it.
     identity: StoredIdentity,
     disk: Arc<DiskTiming>,
     /// By how much its wall clock is wrong.
     clock_error_ms: Arc<AtomicI64>,
     boot_count: u64,
-    running: Option<RunningProcess>,
+    process: Option<RunningProcess>,
     /// The process is shutting down. No other can start until it has ended.
     is_stopping: Arc<AtomicBool>,
     /// The node was removed from the cluster and does not start again.
@@ -85,6 +84,7 @@ pub(crate) struct Machine {
 
 /// A process that is connected to the network, but whose node has not started yet.
 pub(crate) struct PreparedProcess {
+    /// The handle that starts and stops the node.
     pub running: Running,
     pub env: Env,
     pub process: Process,
@@ -145,20 +145,22 @@ impl Machine {
             disk: Arc::new(disk),
             clock_error_ms: Arc::default(),
             boot_count: 0,
-            running: None,
+            process: None,
             is_stopping: Arc::default(),
             is_removed: false,
             exit_slot: None,
         }
     }
 
-    /// Leaves the exits of processes to the caller of [`Machine::take_exit`].
+    /// Makes the machine report the exits of its processes through [`Machine::take_exit`], instead
+    /// of to the verdict.
     pub(crate) fn with_supervision(mut self) -> Machine {
         self.exit_slot = Some(ExitSlot::default());
         self
     }
 
-    /// Why the process has ended by itself, if it has. Another one can start afterwards.
+    /// If the process has exited without being stopped or killed, cleans up after it and returns
+    /// the reason. Another process can start afterwards.
     pub(crate) fn take_exit(&mut self) -> Option<Exit> {
         let exit = self.exit_slot.as_ref()?.lock().take()?;
         self.crash(CrashKind::Process);
@@ -167,12 +169,12 @@ impl Machine {
 
     /// The node, once it has started.
     pub(crate) fn node(&self) -> Option<Node> {
-        self.running.as_ref()?.node.lock().clone()
+        self.process.as_ref()?.node.lock().clone()
     }
 
     /// Starts a process, unless one is running.
     pub(crate) fn start(&mut self) {
-        if self.running.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
+        if self.process.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
 
@@ -198,7 +200,7 @@ impl Machine {
             process: prepared.process,
             exit_slot: self.exit_slot.clone(),
         };
-        self.running = Some(RunningProcess {
+        self.process = Some(RunningProcess {
             node,
             wal: prepared.wal,
             killed: prepared.killed,
@@ -215,20 +217,20 @@ impl Machine {
         self.boot_count += 1;
         let process = Process {
             host: self.host,
-            boot: self.boot_count,
+            boot_number: self.boot_count,
         };
         self.trace.log(format_args!("node {} starts", self.host));
 
         let identity = self.identity.lock().clone();
-        let has_left = identity.as_ref().is_some_and(|identity| identity.left);
+        let has_left_cluster = identity.as_ref().is_some_and(|identity| identity.left);
         self.identity = Arc::new(Mutex::new(identity));
 
         let settings = settings::node_settings(process, &self.cluster, &self.storage, &self.net)?;
         let store_format = settings.formats.store;
-        let names = settings.names.clone();
+        let resolver = settings.names.clone();
         // Opens the node without binding any socket.
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
-        if has_left {
+        if has_left_cluster {
             // The node has cleared its data directory to join again, but a directory in memory
             // holds only the identity.
             self.restore_disks(Disks {
@@ -251,7 +253,7 @@ impl Machine {
             env: self.build_env(
                 process,
                 store_format,
-                names,
+                resolver,
                 killed.clone(),
                 Arc::clone(&wal),
             ),
@@ -279,7 +281,7 @@ impl Machine {
         &self,
         process: Process,
         store_format: u32,
-        names: Arc<CachingResolver>,
+        resolver: Arc<CachingResolver>,
         killed: CancellationToken,
         wal_slot: Arc<Mutex<Option<Wal>>>,
     ) -> Env {
@@ -297,8 +299,8 @@ impl Machine {
 
         Env {
             log: Arc::new(move |_, options| {
-                let requested = Arc::new(Notify::new());
-                let notify = requested.clone();
+                let work_requested = Arc::new(Notify::new());
+                let notify = work_requested.clone();
                 let options = kv_wal::Options {
                     on_request: Some(Arc::new(move || notify.notify_one())),
                     ..log_options(max_record_bytes, options)
@@ -313,7 +315,7 @@ impl Machine {
                 let driver = run_log_writer(
                     wal.clone(),
                     durability.clone(),
-                    requested,
+                    work_requested,
                     disk_timing.clone(),
                     killed.clone(),
                 );
@@ -328,7 +330,7 @@ impl Machine {
                     store_format,
                 )?)
             }),
-            dial: self.net.dial(process, names),
+            dial: self.net.dial(process, resolver),
             free_bytes: Arc::new(|_| Ok(u64::MAX)),
             unix_time: Arc::new(move || {
                 let start_ms =
@@ -346,7 +348,7 @@ impl Machine {
 
     /// Kills the process, if one is running.
     pub(crate) fn crash(&mut self, kind: CrashKind) {
-        let Some(running) = self.running.take() else {
+        let Some(running) = self.process.take() else {
             return;
         };
         self.trace
@@ -354,7 +356,7 @@ impl Machine {
 
         let process = Process {
             host: self.host,
-            boot: self.boot_count,
+            boot_number: self.boot_count,
         };
         let closes_connections = kind == CrashKind::Process;
         self.net.detach(process, closes_connections);
@@ -374,7 +376,8 @@ impl Machine {
             CrashKind::Power(seed) => {
                 let mut random = Random::new(seed ^ self.host as u64);
                 if let Some(wal) = wal.filter(|_| random.chance_percent(70)) {
-                    // The power fails while `drive` writes the next batch.
+                    // The power fails at one of the next four disk operations, while `drive` writes
+                    // the next batch.
                     let operation = self.log.operations() + 1 + random.below(4);
                     self.log.fail_at(operation, DiskFault::PowerOff);
                     wal.drive();
@@ -385,8 +388,9 @@ impl Machine {
                     1 => Crash::KeepAll,
                     _ => Crash::Random(random.next()),
                 });
-                let unsynced = self.store.unsynced() as u64;
-                self.store.crash(random.below(unsynced + 1) as usize);
+                let unsynced_batches = self.store.unsynced() as u64;
+                let kept_batches = random.below(unsynced_batches + 1) as usize;
+                self.store.crash(kept_batches);
             }
         }
 
@@ -402,7 +406,7 @@ impl Machine {
     /// Shuts the process down as an operator does. The returned handle finishes when it has ended.
     /// Returns `None` if no process is running.
     pub(crate) fn stop(&mut self) -> Option<JoinHandle<()>> {
-        let running = self.running.take()?;
+        let running = self.process.take()?;
         self.trace.log(format_args!("node {} stops", self.host));
         let _ = running.stop.send(StopMode::Graceful);
 
@@ -456,12 +460,13 @@ impl Machine {
         flags.clone_into(&mut self.cluster.flags);
     }
 
-    /// Makes the wall clock wrong; 0 ends this.
+    /// Sets by how much the wall clock is wrong. 0 makes it correct again.
     pub(crate) fn set_clock_error(&self, ms: i64) {
         self.clock_error_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Flips a bit in some blocks of the store; false if it has none.
+    /// Flips a bit in the selected blocks of the store. Returns whether the store is now corrupt,
+    /// which it is not if it has no blocks.
     pub(crate) fn corrupt_store(&self, blocks: &[usize]) -> bool {
         for block in blocks {
             kv_store::internals::damage_simulated_block(&self.store, *block);
@@ -493,16 +498,16 @@ impl Machine {
         identity.as_ref().is_some_and(|identity| identity.removed)
     }
 
-    /// Whether the stored identity says that the member has left, so that the next start empties
-    /// the disks.
-    pub(crate) fn has_left(&self) -> bool {
+    /// Whether the stored identity says that the member has left its cluster, so that the next
+    /// start empties the disks.
+    pub(crate) fn has_left_cluster(&self) -> bool {
         self.identity
             .lock()
             .as_ref()
             .is_some_and(|identity| identity.left)
     }
 
-    /// Whether the stored identity lists a member on another machine.
+    /// Whether the stored identity lists a member on the machine `other`.
     pub(crate) fn has_stored_peer(&self, other: Host) -> bool {
         let url = self.cluster.peer_url(other);
         let identity = self.identity.lock();
@@ -512,7 +517,7 @@ impl Machine {
         members.any(|member| member.peer_urls.contains(&url))
     }
 
-    /// Keeps the store from writing, or lets it again.
+    /// Suspends or resumes the writes of the store.
     pub(crate) fn set_store_stalled(&self, is_stalled: bool) {
         self.disk
             .is_store_stalled

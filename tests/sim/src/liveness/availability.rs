@@ -8,7 +8,7 @@ use tokio::time::Instant;
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 /// How many election timeouts a member outside the healthy majority has to notice its fault and end
 /// a watch that gets no events.
-const WATCH_SILENCE_TIMEOUTS_MAX: u32 = 6;
+const WATCH_SILENCE_ELECTION_TIMEOUTS_MAX: u32 = 6;
 
 /// The outcome of one request.
 #[derive(Debug, Clone, Copy)]
@@ -31,17 +31,20 @@ pub(super) struct Observations {
     pub writes: Vec<Sample>,
     pub reads: Vec<Sample>,
     pub has_lost_lease: bool,
-    pub last_event: Option<Instant>,
+    /// When the watch last delivered an event.
+    pub last_event_at: Option<Instant>,
     pub has_watch_ended: bool,
-    /// Whether the watch has to stay open, as in etcd: it requires no leader, and its member has
-    /// none at the end of the outage.
+    /// Whether the watch may stay open without events, as in etcd. That is the case if it was
+    /// opened without `hasleader`, and its member has no leader at the end of the outage.
     pub may_watch_be_silent: bool,
-    /// Whether it was ready at the end of the outage, before and after it failed a read.
+    /// Whether the member failed a read at the end of the outage, although it reported itself as
+    /// ready both before and after that read.
     pub is_wrongly_ready: bool,
 }
 
 impl Observations {
-    /// Checks a member of the healthy majority: no pause may exceed `pause_max`.
+    /// Checks a member of the healthy majority: the time between two successful requests must not
+    /// exceed `pause_max`, and its lease and its watch must stay alive.
     pub(super) fn check_serves(
         &self,
         window: Range<Instant>,
@@ -49,7 +52,7 @@ impl Observations {
     ) -> Result<(), String> {
         for (kind, samples) in [("write", &self.writes), ("read", &self.reads)] {
             let pause = longest_pause(samples.iter().filter_map(success_time), &window);
-            // The next request may only be sent a period after the member has begun to serve.
+            // Up to one interval passes between the member's recovery and the next request.
             if pause > pause_max + REQUEST_INTERVAL {
                 return Err(format!("serves no {kind} for {} ms", pause.as_millis()));
             }
@@ -62,7 +65,8 @@ impl Observations {
     }
 
     /// Checks a member outside the healthy majority, which must notice its fault within
-    /// `detection_timeout`. Writes are checked separately, because they may be all that fails.
+    /// `detection_timeout`. Writes and reads are checked separately, because only one of them may
+    /// be affected.
     pub(super) fn check_serves_or_rejects(
         &self,
         window: Range<Instant>,
@@ -88,13 +92,15 @@ impl Observations {
         if self.may_watch_be_silent {
             return Ok(());
         }
-        self.check_watch_not_silent(window.end - WATCH_SILENCE_TIMEOUTS_MAX * election_timeout)
+        self.check_watch_not_silent(
+            window.end - WATCH_SILENCE_ELECTION_TIMEOUTS_MAX * election_timeout,
+        )
     }
 
     /// A watch must have delivered an event at or after `since`, or have ended, which lets its
     /// client try another member.
     fn check_watch_not_silent(&self, since: Instant) -> Result<(), String> {
-        if self.has_watch_ended || self.last_event >= Some(since) {
+        if self.has_watch_ended || self.last_event_at >= Some(since) {
             Ok(())
         } else {
             Err("has a silent watch".to_owned())

@@ -26,10 +26,11 @@ use crate::{
 const CLIENT_HOST: Host = FIRST_CLIENT_HOST + 701;
 /// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Milder faults than these do no harm, and need not be reported.
+/// A link with a shorter round trip does no harm, and need not be reported.
 const HARMFUL_ROUND_TRIP_MS_MIN: u64 = 220;
-const LOW_BANDWIDTH_BYTES_PER_S_MAX: u64 = 300_000;
-/// From this round trip on, a connection may not open in time, or an answer not arrive.
+/// A link with a higher bandwidth does no harm, and need not be reported.
+const HARMFUL_BANDWIDTH_BYTES_PER_S_MAX: u64 = 300_000;
+/// With a round trip this long, connections and requests can time out.
 const UNUSABLE_ROUND_TRIP_MS_MIN: u64 = 1_300;
 /// The status of a member in a report counts as recent if it is younger than this.
 const RECENT_STATUS_AGE_MS: u64 = 3_000;
@@ -84,7 +85,7 @@ async fn fetch_report(net: &Arc<Net>, host: Host) -> Option<StatusReport> {
     serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
 }
 
-/// Checks that no member has a finding, now and for this time.
+/// Checks that no member has a finding, now and throughout `duration`.
 pub(super) async fn check_no_findings(
     net: &Arc<Net>,
     nodes: usize,
@@ -109,6 +110,7 @@ pub(super) async fn check_no_findings(
 }
 
 /// Checks that no member blames a healthy one, and that each healthy member reports every fault.
+/// `reports` is indexed by host, and `to_host` maps the outage's member numbers to hosts.
 pub(super) fn check_reports(
     outage: &Outage,
     reports: &[Option<StatusReport>],
@@ -122,7 +124,7 @@ pub(super) fn check_reports(
         let view = ReportView {
             outage,
             report,
-            ids: (0..outage.nodes)
+            member_ids: (0..outage.nodes)
                 .map(|node| report.member_id(to_host(node)))
                 .collect(),
         };
@@ -146,28 +148,31 @@ pub(super) fn check_reports(
 struct ReportView<'a> {
     outage: &'a Outage,
     report: &'a StatusReport,
-    ids: Vec<&'a String>,
+    member_ids: Vec<&'a String>,
 }
 
 impl ReportView<'_> {
+    /// If all members share the fault, no member is to blame, and all count as healthy.
+    fn is_healthy(&self, node: usize) -> bool {
+        self.outage.affects_all_members() || self.outage.healthy.contains(&node)
+    }
+
     fn check_no_healthy_member_blamed(&self) -> Result<(), String> {
         for finding in &self.report.problems {
             if self
                 .outage
                 .healthy
                 .iter()
-                .any(|node| finding.culprits.contains(self.ids[*node]))
+                .any(|node| finding.culprits.contains(self.member_ids[*node]))
             {
                 return Err("blames a healthy member".to_owned());
             }
 
             let command = finding.problem.command.as_deref().unwrap_or_default();
-            if (0..self.outage.nodes)
-                .filter(|node| command.ends_with(&format!("remove {}", self.ids[*node])))
-                .any(|node| {
-                    self.outage.affects_all_members() || self.outage.healthy.contains(&node)
-                })
-            {
+            let removes_healthy_member = (0..self.outage.nodes)
+                .filter(|node| command.ends_with(&format!("remove {}", self.member_ids[*node])))
+                .any(|node| self.is_healthy(node));
+            if removes_healthy_member {
                 return Err("advises removing a healthy member".to_owned());
             }
         }
@@ -186,15 +191,15 @@ impl ReportView<'_> {
 
         // With one of three members out of service, the cluster cannot lose another. Slow links and
         // DNS faults may leave the member in service.
-        let has_fatal_fault = self.outage.faults.iter().any(|fault| {
-            let is_slowing = matches!(
+        let is_member_out_of_service = self.outage.faults.iter().any(|fault| {
+            let is_slow_link = matches!(
                 fault,
                 OutageFault::Flawed(_, LinkFault::Far { .. } | LinkFault::LowBandwidth { .. })
             );
-            !is_slowing && !matches!(fault, OutageFault::Lookups(_))
+            !is_slow_link && !matches!(fault, OutageFault::Lookups(_))
         });
-        let has_spare = self.report.failure_tolerance > Some(0);
-        if self.outage.nodes == 3 && has_fatal_fault && has_spare {
+        let claims_failure_tolerance = self.report.failure_tolerance > Some(0);
+        if self.outage.nodes == 3 && is_member_out_of_service && claims_failure_tolerance {
             Err("says that the cluster can lose a node".to_owned())
         } else {
             Ok(())
@@ -204,16 +209,18 @@ impl ReportView<'_> {
     fn is_fault_reported(&self, fault: OutageFault) -> bool {
         let has_finding = |node: usize, code: &str| {
             let mut findings = self.report.problems.iter();
-            findings
-                .any(|finding| finding.code == code && finding.culprits == [self.ids[node].clone()])
+            findings.any(|finding| {
+                finding.code == code && finding.culprits == [self.member_ids[node].clone()]
+            })
         };
 
         match fault {
-            // A member that cannot be asked cannot tell of its disk.
+            // A member with a faulty link may be unable to report its stalled disk.
             OutageFault::LogStalls(node) | OutageFault::StoreStalls(node) => {
                 has_finding(node, "disk-stalled") || self.has_faulty_link(node)
             }
-            // The simulated network refuses connections to a machine without power, too.
+            // Both look the same, because the simulated network also refuses connections to a
+            // machine without power. Behind a faulty link, a finding about the link is enough.
             OutageFault::Killed(node) | OutageFault::PoweredOff(node) => {
                 has_finding(node, "member-down")
                     || (self.has_faulty_link(node) && self.is_on_reported_link(node))
@@ -228,19 +235,17 @@ impl ReportView<'_> {
         }
     }
 
-    /// Whether the report has a fitting finding for this link, or needs none because its faults are
-    /// harmless or cannot be observed. A probe stops at the first fault that it meets, so a finding
-    /// for any one fault of the link is enough.
+    /// Whether the report has a matching finding for this link, or needs none because its faults
+    /// are harmless or cannot be observed. A probe stops at the first fault that it meets, so a
+    /// finding for any one fault of the link is enough.
     fn is_link_reported(&self, link: Link) -> bool {
         let (from, to) = link;
-        let is_healthy =
-            |node: usize| self.outage.affects_all_members() || self.outage.healthy.contains(&node);
         let faults: Vec<OutageFault> = self
             .outage
             .faults
             .iter()
             .copied()
-            .filter(|fault| is_between(*fault, from, to))
+            .filter(|fault| affects_link_between(*fault, from, to))
             .collect();
 
         let round_trip_ms = faults.iter().map(|fault| match fault {
@@ -258,19 +263,20 @@ impl ReportView<'_> {
                 round_trip_ms >= HARMFUL_ROUND_TRIP_MS_MIN
             }
             OutageFault::Flawed(_, LinkFault::LowBandwidth { bytes_per_s }) => {
-                *bytes_per_s <= LOW_BANDWIDTH_BYTES_PER_S_MAX
+                *bytes_per_s <= HARMFUL_BANDWIDTH_BYTES_PER_S_MAX
             }
-            // Only the member that connects notices that, and it may not be possible to ask it.
+            // Only the member that opens connections notices a firewall, so its status is needed.
             OutageFault::Flawed((opener, _), LinkFault::Closed) => {
-                is_healthy(*opener) || self.has_recent_status_from(*opener)
+                self.is_healthy(*opener) || self.has_recent_status_from(*opener)
             }
             _ => true,
         });
 
-        // No member of the majority can observe a link between two other members. Their evidence
-        // cannot cross a link that drops large packets.
-        let can_observe = |node| {
-            is_healthy(node)
+        // A finding is required only if a healthy member is at one end of the link. If all members
+        // share the fault, the report must also have that member's status, which a link that drops
+        // large packets can block.
+        let can_observe = |node: usize| {
+            self.is_healthy(node)
                 && (!self.outage.affects_all_members() || self.has_recent_status_from(node))
         };
         if !(can_observe(from) || can_observe(to)) || !has_harmful_fault {
@@ -279,24 +285,25 @@ impl ReportView<'_> {
 
         self.report.problems.iter().any(|finding| {
             codes.contains(&&*finding.code)
-                && finding
-                    .links
-                    .iter()
-                    .any(|ends| ends.contains(self.ids[from]) && ends.contains(self.ids[to]))
+                && finding.links.iter().any(|ends| {
+                    ends.contains(self.member_ids[from]) && ends.contains(self.member_ids[to])
+                })
         })
     }
 
     fn has_recent_status_from(&self, node: usize) -> bool {
         let mut members = self.report.members.iter();
         members.any(|member| {
-            member.id == *self.ids[node]
+            member.id == *self.member_ids[node]
                 && member.age_ms.is_some_and(|ms| ms < RECENT_STATUS_AGE_MS)
         })
     }
 
     fn has_faulty_link(&self, node: usize) -> bool {
         let mut faults = self.outage.faults.iter();
-        faults.any(|fault| (0..self.outage.nodes).any(|other| is_between(*fault, node, other)))
+        faults.any(|fault| {
+            (0..self.outage.nodes).any(|other| affects_link_between(*fault, node, other))
+        })
     }
 
     fn is_on_reported_link(&self, node: usize) -> bool {
@@ -306,16 +313,20 @@ impl ReportView<'_> {
                 .links
                 .iter()
                 .flatten()
-                .any(|id| id == self.ids[node])
+                .any(|id| id == self.member_ids[node])
         })
     }
 }
 
-fn is_between(fault: OutageFault, first: usize, second: usize) -> bool {
-    matches!(fault, OutageFault::Cut(link) | OutageFault::Flawed(link, _) if link == (first, second) || link == (second, first))
+/// Whether `fault` affects the link between two members, in either direction.
+fn affects_link_between(fault: OutageFault, first: usize, second: usize) -> bool {
+    let (OutageFault::Cut(link) | OutageFault::Flawed(link, _)) = fault else {
+        return false;
+    };
+    link == (first, second) || link == (second, first)
 }
 
-/// The findings that are right for a fault of a link.
+/// The codes of the findings that are acceptable for a fault of a link.
 fn expected_codes(fault: OutageFault, round_trip_ms: u64) -> Vec<&'static str> {
     match fault {
         OutageFault::Flawed(_, LinkFault::DropsLarge) => vec!["link-drops-large-packets"],

@@ -1,6 +1,6 @@
-//! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until
-//! [`availability`] has judged what the [`observers`] saw at each member, and [`diagnosis`] what
-//! the members say is wrong.
+//! Liveness while faults last. The faults of an [`Outage`] all begin at once. Before they end,
+//! [`availability`] checks what the [`observers`] saw at each member, and [`diagnosis`] checks the
+//! problems that the members report.
 //!
 //! Observers are clients that keep using each member. A finding is a problem in a member's status
 //! report. An outage is shared if all members have the same fault. A `Flawed` link is impaired
@@ -57,13 +57,13 @@ impl Outage {
         for fault in &self.faults {
             fault.begin(&injector, &to_host).await;
         }
-        let remaining = self.wait_for_end(&injector, &to_host).await;
+        let lasting_outage = self.wait_and_get_lasting_faults(&injector, &to_host).await;
 
         let (observations, reports) = tokio::join!(
             observers.finish(),
             diagnosis::fetch_reports(&injector.net, self.nodes)
         );
-        if let Err(violation) = diagnosis::check_reports(&remaining, &reports, &to_host) {
+        if let Err(violation) = diagnosis::check_reports(&lasting_outage, &reports, &to_host) {
             injector.verdict.add_violation(violation);
         }
         for node in 0..self.nodes {
@@ -85,9 +85,11 @@ impl Outage {
             fault.end(&injector, &to_host).await;
         }
 
+        // After a time to recover, all findings must be gone and must not return.
         sleep(FAULT_DURATION).await;
+        let observe_for = WARM_UP;
         if let Err(violation) =
-            diagnosis::check_no_findings(&injector.net, self.nodes, WARM_UP).await
+            diagnosis::check_no_findings(&injector.net, self.nodes, observe_for).await
         {
             injector
                 .verdict
@@ -98,7 +100,7 @@ impl Outage {
     /// Waits for `FAULT_DURATION`, and returns the outage with only the faults that have lasted. A
     /// stalled simulated store still writes for a caller that waits for it, so a stall is left out
     /// if the store has written during the second half of that time.
-    async fn wait_for_end(
+    async fn wait_and_get_lasting_faults(
         &self,
         injector: &FaultInjector,
         to_host: &impl Fn(usize) -> Host,
@@ -119,11 +121,11 @@ impl Outage {
         sleep(FAULT_DURATION / 2).await;
         let after = write_counts().await;
 
-        let mut remaining = self.clone();
-        remaining.faults.retain(
+        let mut lasting_outage = self.clone();
+        lasting_outage.faults.retain(
             |fault| !matches!(*fault, OutageFault::StoreStalls(node) if before[node] != after[node]),
         );
-        remaining
+        lasting_outage
     }
 
     fn check_availability(
@@ -155,8 +157,8 @@ impl Outage {
             _ if self.healthy.contains(&node) => {
                 observations.check_serves(window, 3 * election_timeout)
             }
-            // The leader may change for three election timeouts, and a member that stores entries
-            // too late notices that after five.
+            // The member is faulty. A change of leader may take three election timeouts, and a
+            // member that stores entries too slowly needs five more to notice that.
             _ => {
                 let detection_timeout = 8 * election_timeout;
                 observations.check_serves_or_rejects(window, election_timeout, detection_timeout)
@@ -171,7 +173,7 @@ impl OutageFault {
         match self {
             OutageFault::Flawed((from, to), link_fault) => injector
                 .net
-                .impair((to_host(from), to_host(to)), link_fault),
+                .set_link_fault((to_host(from), to_host(to)), link_fault),
             OutageFault::Cut((from, to)) => injector.net.cut(&[(to_host(from), to_host(to))]),
             OutageFault::Killed(node) => cluster[to_host(node)].crash(CrashKind::Process),
             OutageFault::PoweredOff(node) => {
@@ -183,7 +185,7 @@ impl OutageFault {
             }
             OutageFault::LogStalls(node) => cluster[to_host(node)].freeze_disk(),
             OutageFault::StoreStalls(node) => cluster[to_host(node)].set_store_stalled(true),
-            OutageFault::Lookups(lookups) => injector.net.set_dns_behavior(lookups),
+            OutageFault::Lookups(dns_behavior) => injector.net.set_dns_behavior(dns_behavior),
         }
     }
 

@@ -101,7 +101,7 @@ impl Observers {
         Ok(Observers { members, tasks })
     }
 
-    /// What was seen at each member.
+    /// Stops the clients, probes each member's readiness, and returns what was observed at each.
     pub(super) async fn finish(mut self) -> Vec<Observations> {
         self.tasks.shutdown().await;
 
@@ -126,15 +126,17 @@ impl Observers {
 }
 
 impl MemberObserver {
+    /// Sends `request` at a fixed rate, and records each outcome in the list that `select_samples`
+    /// returns.
     async fn send_periodically(
         self,
         request: Request,
-        samples: fn(&mut Observations) -> &mut Vec<Sample>,
+        select_samples: fn(&mut Observations) -> &mut Vec<Sample>,
     ) {
         let mut pending = JoinSet::new();
-        for number in 0.. {
+        for sample_index in 0.. {
             let sent_at = Instant::now();
-            samples(&mut self.observations.lock()).push(Sample {
+            select_samples(&mut self.observations.lock()).push(Sample {
                 sent_at,
                 response: None,
             });
@@ -143,10 +145,11 @@ impl MemberObserver {
             let request = request.clone();
             pending.spawn(async move {
                 let is_ok = send_request(member.transport, &request).await.is_ok();
-                samples(&mut member.observations.lock())[number].response = Some(SampleResponse {
-                    received_at: Instant::now(),
-                    is_ok,
-                });
+                select_samples(&mut member.observations.lock())[sample_index].response =
+                    Some(SampleResponse {
+                        received_at: Instant::now(),
+                        is_ok,
+                    });
             });
             sleep(REQUEST_INTERVAL).await;
         }
@@ -160,6 +163,7 @@ impl MemberObserver {
             pending.spawn(async move {
                 let renewed =
                     send_request(member.transport, &Request::LeaseKeepAlive { lease }).await;
+                // A TTL of 0 means that the lease does not exist.
                 let is_lost =
                     renewed.is_ok_and(|response| response.reply == Reply::Lease { ttl_s: 0 });
                 member.observations.lock().has_lost_lease |= is_lost;
@@ -194,7 +198,7 @@ impl MemberObserver {
     async fn record_watch_events(self, mut responses: Streaming<pb::WatchResponse>) {
         while let Ok(Some(response)) = responses.message().await {
             if !response.events.is_empty() {
-                self.observations.lock().last_event = Some(Instant::now());
+                self.observations.lock().last_event_at = Some(Instant::now());
             }
         }
         self.observations.lock().has_watch_ended = true;

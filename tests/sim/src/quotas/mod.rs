@@ -30,14 +30,14 @@ const KEY_COUNT: u64 = 30;
 const FIRST_CRASH_S: u64 = 4;
 const CRASH_INTERVAL_S: usize = 8;
 
-/// The key and the quota of [`check_compaction_frees_space`]. The quota fits seven writes.
+/// The key and the quota that [`check_compaction_frees_space`] uses. The quota fits seven writes.
 const PROBE_KEY: &str = "q/0";
 const PROBE_BYTES_MAX: u64 = 1000;
 const PROBE_ATTEMPTS_MAX: usize = 200;
 
 impl Plan {
-    /// Adds quotas, and makes compactions, snapshots and crashes frequent. Each of them changes how
-    /// a node arrives at its usage.
+    /// Adds quotas, and makes compactions, snapshots and crashes frequent. Each of them makes a
+    /// node adjust or recompute the usage of its quotas.
     pub(crate) fn with_quotas(mut self) -> Plan {
         self.has_quotas = true;
         self.cluster.snapshot_count = 20;
@@ -65,10 +65,11 @@ fn draw_crash(random: &mut Random, nodes: usize) -> Fault {
         return Fault::Kill { node, for_ms };
     }
 
+    let torn_writes_seed = random.next();
     Fault::PowerCut {
         nodes: vec![node],
         for_ms,
-        chance: random.next(),
+        chance: torn_writes_seed,
         after_write: true,
     }
 }
@@ -147,7 +148,7 @@ pub(crate) async fn check_compaction_frees_space(mut client: Client) -> Result<(
         match client.send_to_any_node(put).await {
             Outcome::Ok(_) if was_rejected => return Ok(()),
             Outcome::Ok(written) => revision = written.revision,
-            outcome if is_rejection(&outcome) => {
+            outcome if is_quota_rejection(&outcome) => {
                 was_rejected = true;
                 client.send_to_any_node(Request::Compact { revision }).await;
             }
@@ -162,18 +163,19 @@ pub(crate) async fn check_compaction_frees_space(mut client: Client) -> Result<(
     })
 }
 
-/// How many writes of the ordinary clients were rejected. Empty if none were.
+/// The number of writes of the ordinary clients that a quota rejected, as a named counter for the
+/// statistics of the run. The map is empty if there were none.
 pub(crate) fn count_rejections(history: &[Record]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for record in history {
         let is_probe = matches!(&record.request, Request::Put { key, .. } if key == PROBE_KEY);
-        if is_rejection(&record.outcome) && !is_probe {
+        if is_quota_rejection(&record.outcome) && !is_probe {
             *counts.entry("writes over a quota".to_owned()).or_default() += 1;
         }
     }
     counts
 }
 
-fn is_rejection(outcome: &Outcome) -> bool {
+fn is_quota_rejection(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(error) if error.starts_with("quorate: prefix quota exceeded"))
 }

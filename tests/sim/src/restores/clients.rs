@@ -1,8 +1,8 @@
 //! A client that writes to any member, and one that reads from all members at once and compares
 //! their answers.
 //!
-//! One disagreement is excused: that between members with different memberships, each of which has
-//! a quorum of its own. The module `operator` checks that such a disagreement ends if the members
+//! One disagreement is tolerated: a split brain between members with different memberships, each
+//! with its own quorum. The module `operator` checks that such a disagreement ends if the members
 //! belong to one cluster, and the module `forks` checks that it does not come back.
 //!
 //! `World` is the whole simulation. Its `ledger` records which writes were acknowledged, and which
@@ -30,8 +30,8 @@ use crate::{
     wire,
 };
 
-/// The timeout of a write or a read. It is short, because a member without a leader would keep the
-/// client from the others.
+/// The timeout of a write or a read. It is short, because a member without a leader would otherwise
+/// delay the client's requests to the other members.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ impl Membership {
 }
 
 impl World {
-    /// Never returns.
+    /// Writes to random nodes at random intervals. Never returns.
     pub(super) async fn keep_writing(&self) -> CheckResult {
         loop {
             self.sleep_random_ms(20..400).await;
@@ -87,7 +87,7 @@ impl World {
 
     /// Sends one write to a node. Returns whether it was acknowledged.
     pub(super) async fn write(&self, host: Host) -> bool {
-        let write = self.ledger.borrow_mut().next_write();
+        let write = self.ledger.borrow_mut().next_write_id();
         let put = Request::Put {
             key: write_key(write),
             value: String::new(),
@@ -106,13 +106,14 @@ impl World {
         true
     }
 
-    /// Returns only with a violation.
+    /// Reads from all nodes in rounds, and checks that their answers agree and contain the expected
+    /// writes. Returns only with a violation.
     pub(super) async fn keep_reading(&self) -> CheckResult {
-        let mut was_split = false;
+        let mut had_split_brain = false;
         loop {
             sleep(READ_INTERVAL).await;
             let fault_count = self.ledger.borrow().fault_count();
-            let expected = self.ledger.borrow().expected();
+            let expected = self.ledger.borrow().expected_writes();
             let reads = self
                 .nodes()
                 .into_iter()
@@ -123,11 +124,11 @@ impl World {
                 continue;
             }
 
-            let is_split = check_agreement(&self.read_responses.borrow(), &responses)?;
-            if is_split && !was_split {
+            let has_split_brain = check_agreement(&self.read_responses.borrow(), &responses)?;
+            if has_split_brain && !had_split_brain {
                 self.record_coverage("exception: two sides with quorums of their own");
             }
-            was_split = is_split;
+            had_split_brain = has_split_brain;
 
             check_no_lost_writes(&expected, &responses)?;
             self.read_responses.replace(responses);
@@ -184,10 +185,11 @@ impl World {
     }
 }
 
-/// Checks that the answers of a round belong to one history, and that each has what any of these
-/// members returned in the round before. Returns whether there is a disagreement that is excused.
+/// Checks that the answers of a round belong to one history, and that each answer includes all
+/// writes that any of these members returned in the previous round. Returns whether members with
+/// different memberships disagree, which is the only disagreement that is not a violation.
 fn check_agreement(previous: &ReadResponses, current: &ReadResponses) -> CheckResult<bool> {
-    let mut is_split = false;
+    let mut has_split_brain = false;
     for (host, response) in current {
         let earlier = previous
             .get(host)
@@ -205,10 +207,10 @@ fn check_agreement(previous: &ReadResponses, current: &ReadResponses) -> CheckRe
                     response.history, other.history
                 ));
             }
-            is_split = true;
+            has_split_brain = true;
         }
     }
-    Ok(is_split)
+    Ok(has_split_brain)
 }
 
 fn check_no_lost_writes(expected: &BTreeSet<WriteId>, responses: &ReadResponses) -> CheckResult {

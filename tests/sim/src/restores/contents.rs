@@ -4,14 +4,15 @@ use kv_core::Range;
 use kv_store::Store;
 use kv_wal::{Position, Wal};
 
-/// The number of a write. Each write puts a key of its own, so a history is a list of these
+/// The number of a write. Each write puts a different key, so a history is a list of these
 /// numbers.
 pub(super) type WriteId = u32;
 
-/// Long enough not to occur in a log entry by chance.
+/// The prefix of all keys. It is long enough not to occur in a log entry by chance.
 pub(super) const PREFIX: &str = "restores/";
 /// The first key after those with the prefix.
 const PREFIX_END: &str = "restores0";
+/// The number of digits of the `WriteId` in a key.
 const DIGITS: usize = 5;
 
 pub(super) fn write_key(write: WriteId) -> String {
@@ -43,7 +44,7 @@ pub(super) fn have_diverged(left: &[WriteId], right: &[WriteId]) -> bool {
 pub(super) struct StoredWrites {
     /// In the store.
     pub applied: Vec<WriteId>,
-    /// The applied ones, and those up to the commit mark of the log.
+    /// The applied ones, and those in the log up to its stored commit index.
     pub committed: Vec<WriteId>,
     /// The committed ones, and the rest of the log.
     pub all: Vec<WriteId>,
@@ -75,11 +76,11 @@ impl StoredWrites {
 
         let first = store.applied().map_or(0, |point| point.index + 1);
         let end = wal.last().map_or(0, |last| last.index + 1);
-        let mark = commit_mark(wal);
+        let commit_index = stored_commit_index(wal);
         for entry in wal.read(first..end.max(first), usize::MAX)? {
             let write = find_write_id(&entry.payload);
             contents.all.extend(write);
-            if mark.is_some_and(|commit_index| entry.position.index <= commit_index) {
+            if commit_index.is_some_and(|commit_index| entry.position.index <= commit_index) {
                 contents.committed.extend(write);
             }
         }
@@ -87,14 +88,15 @@ impl StoredWrites {
     }
 }
 
-/// The index up to which the log says that it is committed. The mark consists of a term and an
-/// index. `None` if there is no mark, or if the log does not contain the marked entry.
-fn commit_mark(wal: &Wal) -> Option<u64> {
-    let mark = wal.committed()?;
-    let (term, index) = mark.split_first_chunk()?;
-    let marked = Position::new(
+/// The index up to which the log says that it is committed. `None` if the log has no commit
+/// position, or does not contain the entry at that position.
+fn stored_commit_index(wal: &Wal) -> Option<u64> {
+    // The position is encoded as a term and an index, each a little-endian `u64`.
+    let encoded = wal.committed()?;
+    let (term, index) = encoded.split_first_chunk()?;
+    let position = Position::new(
         u64::from_le_bytes(*term),
         u64::from_le_bytes(*index.first_chunk()?),
     );
-    (wal.position(marked.index) == Some(marked)).then_some(marked.index)
+    (wal.position(position.index) == Some(position)).then_some(position.index)
 }

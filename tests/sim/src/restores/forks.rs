@@ -42,7 +42,7 @@ pub(super) struct ForkTracker {
     forked_hosts: BTreeSet<Host>,
     /// Since when each host has had to report a fork.
     forked_since: BTreeMap<Host, Instant>,
-    /// The correct findings.
+    /// For each host that has correctly reported the fork, that problem from its status.
     pub reported: BTreeMap<Host, Finding>,
     /// The hosts whose nodes have said that the cluster continues with another history.
     pub outvoted: BTreeSet<Host>,
@@ -65,9 +65,9 @@ impl World {
         Some(status.problems)
     }
 
-    /// Replaces the recorded findings with the current ones. A status includes responses of the
-    /// last seconds, so the first report of a fork can count members that have died since.
-    pub(super) async fn refresh_reports(&self) {
+    /// Replaces the recorded findings with the current ones. A status includes responses from the
+    /// last few seconds, so the first report of a fork can count members that have died since.
+    pub(super) async fn refresh_fork_reports(&self) {
         let hosts: Vec<Host> = self.forks.borrow().reported.keys().copied().collect();
         for host in hosts {
             let findings = self.fetch_findings(host).await.unwrap_or_default();
@@ -85,11 +85,11 @@ impl World {
     pub(super) async fn watch_forks(&self) -> CheckResult {
         loop {
             sleep(COMPARISON_INTERVAL).await;
-            let revisions = self.compare_histories()?;
+            let fork_revisions = self.detect_forks()?;
             let unreported = self.forks.borrow().unreported();
             let checks = unreported
                 .into_iter()
-                .map(|host| self.check_report(host, &revisions));
+                .map(|host| self.check_report(host, &fork_revisions));
             join_all(checks)
                 .await
                 .into_iter()
@@ -97,8 +97,8 @@ impl World {
         }
     }
 
-    /// Cuts outvoted nodes that could elect a leader off from the `serving` ones. They must not
-    /// serve, not even after a crash.
+    /// Isolates the outvoted nodes that could elect a leader from the `serving` nodes, and checks
+    /// that they do not serve, not even after a crash.
     pub(super) async fn check_outvoted_side_never_serves(&self, serving: &[Host]) -> CheckResult {
         let outvoted = self.outvoted_with_quorum();
         if outvoted.is_empty() {
@@ -112,7 +112,7 @@ impl World {
             .collect();
         self.net.cut(&links);
         if self.chance_percent(50) {
-            self.inject_faults(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
+            self.inject_destructive_faults(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
             outvoted.iter().for_each(|host| self.start(*host));
         }
 
@@ -138,18 +138,18 @@ impl World {
         nodes.into_iter().map(|(host, _)| host).collect()
     }
 
-    /// Notes which nodes have forked from one of their members. Returns the last common revision of
-    /// each pair that has forked.
-    fn compare_histories(&self) -> CheckResult<BTreeSet<usize>> {
+    /// Records which nodes are outvoted, and which have forked from one of their members. Returns
+    /// the last common revision of each pair that has forked.
+    fn detect_forks(&self) -> CheckResult<BTreeSet<usize>> {
         let mut nodes = Vec::new();
         for (host, node) in self.nodes() {
             if is_outvoted(&node) && self.forks.borrow_mut().outvoted.insert(host) {
                 self.record_coverage("outvoted members");
             }
-            nodes.push((host, node, self.contents(host)?.committed));
+            nodes.push((host, node, self.stored_writes(host)?.committed));
         }
 
-        let mut revisions = BTreeSet::new();
+        let mut fork_revisions = BTreeSet::new();
         let mut forks = self.forks.borrow_mut();
         forks.forked_hosts.clear();
         for (host, node, history) in &nodes {
@@ -160,7 +160,7 @@ impl World {
                 }
 
                 // An empty store has revision 1.
-                revisions.insert(1 + common_prefix_len(history, other_history));
+                fork_revisions.insert(1 + common_prefix_len(history, other_history));
                 // A node only has to report a fork from a member that it knows.
                 if node
                     .members()
@@ -172,16 +172,17 @@ impl World {
                 }
             }
         }
-        Ok(revisions)
+        Ok(fork_revisions)
     }
 
-    /// Asks a node for its status, which must name one of these revisions by the deadline.
-    async fn check_report(&self, host: Host, revisions: &BTreeSet<usize>) -> CheckResult {
+    /// Asks a node for its status, which must report a fork after one of `fork_revisions` within
+    /// `STEP_TIMEOUT` of the fork's detection.
+    async fn check_report(&self, host: Host, fork_revisions: &BTreeSet<usize>) -> CheckResult {
         let findings = self.fetch_findings(host).await.unwrap_or_default();
         let correct_finding = findings.iter().find(|finding| {
             let text = &finding.problem.text;
             finding.code == FORK_FINDING_CODE
-                && revisions
+                && fork_revisions
                     .iter()
                     .any(|revision| text.contains(&format!("after revision {revision}.")))
         });
@@ -205,7 +206,7 @@ impl World {
                     .map(|finding| &finding.problem.text)
                     .collect();
                 return Err(format!(
-                    "the status of node {host} does not report the fork after revision {revisions:?}: {texts:?}"
+                    "the status of node {host} does not report the fork after revision {fork_revisions:?}: {texts:?}"
                 ));
             }
             None => {}

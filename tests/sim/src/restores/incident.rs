@@ -17,7 +17,7 @@ use crate::{host::Disks, net::Host};
 
 /// How long a transfer of the leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The time in which a node that was started has asked the others for their logs.
+/// Long enough for a node that was just started to ask the others for their logs.
 const LOG_COMPARISON_DELAY: Duration = Duration::from_millis(100);
 
 /// The additional delay of [`Incident::late_host`].
@@ -27,8 +27,8 @@ const LATE_START_DELAY: Duration = Duration::from_secs(2);
 struct Incident {
     /// The machines whose disks are replaced.
     replaced: Vec<(Host, Disks)>,
-    /// Whether all of those disks are empty, foreign, or from the current history.
-    has_single_history: bool,
+    /// Whether all of those disks are empty, foreign, or images from the current epoch.
+    are_images_from_current_epoch: bool,
     /// The machines that are down, in the order in which they start.
     start_order: Vec<Host>,
     /// The machine whose start is delayed, so that those before it can elect a leader and take
@@ -39,31 +39,33 @@ struct Incident {
 impl World {
     /// Takes images while members stop, crash, return and join, and the leader changes. A minority
     /// may be down at the end.
-    pub(super) async fn run_normally(&self) -> CheckResult {
+    pub(super) async fn run_normal_operation(&self) -> CheckResult {
         self.take_images(Some(self.epoch.get()));
         if self.host_count.get() < self.setup.voters {
-            self.run_random_events(2).await?;
+            let steps = 2;
+            self.run_random_events(steps).await?;
             self.grow_cluster().await?;
         }
-        self.run_random_events(4 + self.random_below(8)).await
+        let steps = 4 + self.random_below(8);
+        self.run_random_events(steps).await
     }
 
     /// Takes images, transfers the leadership, and stops, crashes or starts machines, at random.
-    /// A machine is *enabled* while it is meant to run, and at least half of them stay enabled.
+    /// At least half of the machines keep running.
     pub(super) async fn run_random_events(&self, steps: usize) -> CheckResult {
         for _ in 0..steps {
             self.sleep_random_ms(50..500).await;
             let host = self.random_below(self.host_count.get());
-            let down = self.hosts().filter(|host| !self.is_enabled(*host)).count();
-            let has_spare = down < self.host_count.get() / 2;
+            let down_count = self.hosts().filter(|host| !self.should_run(*host)).count();
+            let may_take_down = down_count < self.host_count.get() / 2;
 
             match self.random_below(10) {
                 0..2 => self.take_image(host, Some(self.epoch.get())),
                 2..4 => self.take_images(Some(self.epoch.get())),
                 4..6 => self.transfer_leadership(host).await,
-                _ if !self.is_enabled(host) => self.start(host),
-                6 if has_spare => self.stop(&[host]).await?,
-                7 if has_spare => self.inject_faults(|| self.crash(host))?,
+                _ if !self.should_run(host) => self.start(host),
+                6 if may_take_down => self.stop(&[host]).await?,
+                7 if may_take_down => self.inject_destructive_faults(|| self.crash(host))?,
                 _ => {}
             }
         }
@@ -94,7 +96,7 @@ impl World {
     }
 
     /// Replaces disks, starts all machines, and repairs the cluster. Returns `false` if no quorum
-    /// is left for that.
+    /// remains, so that the cluster cannot be repaired.
     pub(super) async fn run_incident(&self, foreign: Option<(Host, Disks)>) -> CheckResult<bool> {
         self.record_coverage("incidents");
         let foreign_host = foreign.as_ref().map(|(host, _)| *host);
@@ -104,7 +106,7 @@ impl World {
         let has_intact_majority = incident.replaced.len() * 2 < self.host_count.get();
 
         let must_lose_nothing = self.inject_incident(incident, foreign_host).await?;
-        self.exclude_lagging_members(&start_order)?;
+        self.mark_lagging_members_affected(&start_order)?;
         self.forks.replace(ForkTracker::default());
 
         let recovery = async {
@@ -120,16 +122,20 @@ impl World {
 
         self.check_majority_status().await?;
         // Images from the middle of an incident belong to no epoch.
-        self.take_images(None);
+        let no_epoch = None;
+        self.take_images(no_epoch);
         let Some(serving) = serving else {
             return Ok(false);
         };
 
-        self.repair(&serving).await?;
-        let history = self.contents(serving.hosts[0])?.all;
-        if self.ledger.borrow_mut().end_incident(&history) {
+        self.replace_non_serving_members(&serving).await?;
+        let history = self.stored_writes(serving.hosts[0])?.all;
+        let has_lost_writes = self.ledger.borrow_mut().end_incident(&history);
+        if has_lost_writes {
             self.record_coverage("incidents that lose writes");
         }
+        // The cluster may have abandoned a history if writes could be lost, or if members were on
+        // the losing side of a fork.
         if !must_lose_nothing || !self.forks.borrow().outvoted.is_empty() {
             self.epoch.set(self.epoch.get() + 1);
         }
@@ -163,7 +169,7 @@ impl World {
         let running_percent = if self.chance_percent(65) { 0 } else { 60 };
         let mut start_order = affected.to_vec();
         for &host in intact {
-            if !self.is_enabled(host) || !self.chance_percent(running_percent) {
+            if !self.should_run(host) || !self.chance_percent(running_percent) {
                 start_order.push(host);
             }
         }
@@ -179,7 +185,7 @@ impl World {
 
         Incident {
             replaced: replaced.chain(foreign).collect(),
-            has_single_history: images
+            are_images_from_current_epoch: images
                 .iter()
                 .flatten()
                 .all(|image| image.epoch == Some(self.epoch.get())),
@@ -203,14 +209,15 @@ impl World {
             let index_at_moment = images
                 .iter()
                 .rposition(|image| Some(image.taken_at) <= moment);
-            let number = index_at_moment.unwrap_or_else(|| self.random_below(images.len().max(1)));
+            let image_index =
+                index_at_moment.unwrap_or_else(|| self.random_below(images.len().max(1)));
             let image = images
-                .get(number)
+                .get(image_index)
                 .filter(|_| !self.chance_percent(empty_percent));
             match image {
                 Some(_) => self
                     .trace
-                    .log(format_args!("node {host} gets its image {number}")),
+                    .log(format_args!("node {host} gets its image {image_index}")),
                 None => self.trace.log(format_args!("node {host} gets empty disks")),
             }
             chosen.push(image.cloned());
@@ -230,18 +237,18 @@ impl World {
         incident: Incident,
         foreign_host: Option<Host>,
     ) -> CheckResult<bool> {
-        let orderly_percent = [0, 50, 100][self.random_below(3)];
+        let graceful_stop_percent = [0, 50, 100][self.random_below(3)];
         let running = incident
             .start_order
             .iter()
             .copied()
-            .filter(|host| self.is_enabled(*host));
+            .filter(|host| self.should_run(*host));
         let (stopped, crashed): (Vec<Host>, Vec<Host>) =
-            running.partition(|_| self.chance_percent(orderly_percent));
+            running.partition(|_| self.chance_percent(graceful_stop_percent));
         self.stop(&stopped).await?;
 
         let replaced: Vec<Host> = incident.replaced.iter().map(|(host, _)| *host).collect();
-        self.inject_faults(|| {
+        self.inject_destructive_faults(|| {
             crashed.iter().for_each(|host| self.crash(*host));
             for (host, disks) in incident.replaced {
                 self.replace_disks(host, disks);
@@ -254,8 +261,8 @@ impl World {
 
         // Images from an earlier epoch can lose writes even if a member has them all, because a
         // majority from a history that was given up outvotes any member of the current one.
-        let must_lose_nothing = incident.has_single_history
-            && self.has_complete_member(&replaced, &incident.start_order)?;
+        let must_lose_nothing = incident.are_images_from_current_epoch
+            && self.has_reachable_member_with_all_writes(&replaced, &incident.start_order)?;
         self.ledger.borrow_mut().begin_incident(must_lose_nothing);
         if must_lose_nothing {
             self.record_coverage("incidents that must lose nothing");
@@ -265,19 +272,25 @@ impl World {
 
     /// Whether an intact member has all acknowledged writes, runs or starts first, and has an
     /// address that the replaced ones know.
-    fn has_complete_member(&self, replaced: &[Host], start_order: &[Host]) -> CheckResult<bool> {
-        let first = start_order
+    fn has_reachable_member_with_all_writes(
+        &self,
+        replaced: &[Host],
+        start_order: &[Host],
+    ) -> CheckResult<bool> {
+        let first_to_start = start_order
             .iter()
             .find(|host| !self.servers[**host].borrow().has_foreign_volume);
         let intact = self.hosts().filter(|host| !replaced.contains(host));
         let contents = intact
-            .filter(|host| self.is_enabled(*host) || first == Some(host))
+            .filter(|host| self.should_run(*host) || first_to_start == Some(host))
             .filter(|host| self.is_address_known_to_all(*host, replaced))
-            .map(|host| self.contents(host));
+            .map(|host| self.stored_writes(host));
         let contents = contents.collect::<CheckResult<Vec<StoredWrites>>>()?;
 
         let ledger = self.ledger.borrow();
-        Ok(contents.iter().any(|contents| ledger.is_complete(contents)))
+        Ok(contents
+            .iter()
+            .any(|contents| ledger.has_all_expected_writes(contents)))
     }
 
     /// Whether each of `peers` has the address of `host` in its flags or on its disk.
@@ -327,6 +340,7 @@ impl World {
                 .http_get(host, "/v1/cluster/evidence")
                 .await
                 .unwrap_or_default();
+            // `awaited` names the member for which the node waits before it votes.
             if evidence.contains(r#""awaited":""#) {
                 self.record_coverage("starts with withheld votes");
             }

@@ -1,8 +1,8 @@
 //! The machines of a run: their images, their faults, and a supervisor that restarts their nodes.
 //!
 //! The ledger tracks which acknowledged writes must still exist. The `Verdict` collects violations,
-//! and `weather` is the delay and packet loss of the network. A founder is an initial member of the
-//! cluster.
+//! and `weather` is the delay and packet loss of the network. An incident is a step of the run in
+//! which disks are replaced.
 
 use std::{fs, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
@@ -27,9 +27,9 @@ use crate::{
 
 /// How often the supervisor looks for processes that have ended.
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause before it starts a process again that has exited with an error.
+/// Pause before the supervisor restarts a process that has exited with an error.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-/// The time in which a new cluster has stored its members.
+/// Long enough for a new cluster to store its members.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
 /// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any
@@ -49,14 +49,15 @@ const REFUSAL_MESSAGES: &[&str] = &[
 pub(super) struct DiskImage {
     pub disks: Rc<Disks>,
     pub taken_at: Instant,
-    /// See [`World::epoch`]. `None` for an image from the middle of an incident.
+    /// [`World::epoch`] when the image was taken, which increases whenever the cluster may have
+    /// abandoned a history. `None` for an image from the middle of an incident.
     pub epoch: Option<u64>,
 }
 
 /// How a machine relates to the cluster that clients use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A member that has everything that it has stored.
+    /// A member that still has everything that it has stored.
     Intact,
     /// A member whose disks were replaced, or that may have formed a quorum with such members.
     Affected,
@@ -68,7 +69,7 @@ pub(super) enum Role {
 pub(super) struct Server {
     pub machine: Machine,
     pub images: Vec<DiskImage>,
-    /// Whether it has the flags of a founder.
+    /// Whether it has the flags of a founder, that is, of an initial member.
     pub is_founder: bool,
     /// Flags that replace those of the setup.
     pub flags: Option<String>,
@@ -76,14 +77,14 @@ pub(super) struct Server {
     /// When the operator last started it.
     pub started_at: Instant,
     /// Whether the supervisor keeps its node running.
-    pub is_enabled: bool,
+    pub should_run: bool,
     /// Whether it has the volume of another cluster.
     pub has_foreign_volume: bool,
     /// When its node last exited with one of the [`REFUSAL_MESSAGES`], since the operator started
     /// it.
     pub refused_at: Option<Instant>,
-    /// A real, empty directory in the place of the store. A node that sets its store aside renames
-    /// it.
+    /// A real, empty directory in the place of the store. A node that leaves its cluster can set
+    /// its store aside instead of deleting it, which it does by renaming this directory.
     store_dir: PathBuf,
     /// The writes in the stores that its node has set aside.
     set_aside_writes: Vec<WriteId>,
@@ -120,7 +121,7 @@ impl Server {
             flags: None,
             role: Role::Intact,
             started_at: Instant::now(),
-            is_enabled: false,
+            should_run: false,
             has_foreign_volume: false,
             refused_at: None,
             store_dir: data_dir.join("store"),
@@ -169,13 +170,13 @@ impl World {
         self.servers[host].borrow().refused_at.is_some() && self.node(host).is_none()
     }
 
-    pub(super) fn is_enabled(&self, host: Host) -> bool {
-        self.servers[host].borrow().is_enabled
+    pub(super) fn should_run(&self, host: Host) -> bool {
+        self.servers[host].borrow().should_run
     }
 
     pub(super) fn start(&self, host: Host) {
         let server = &mut *self.servers[host].borrow_mut();
-        server.is_enabled = true;
+        server.should_run = true;
         server.started_at = Instant::now();
         server.refused_at = None;
         server.create_store_dir();
@@ -191,7 +192,7 @@ impl World {
     pub(super) async fn stop(&self, hosts: &[Host]) -> CheckResult {
         let shutdowns = hosts.iter().filter_map(|host| {
             let mut server = self.servers[*host].borrow_mut();
-            server.is_enabled = false;
+            server.should_run = false;
             server.machine.stop()
         });
         join_all(shutdowns).await;
@@ -201,16 +202,16 @@ impl World {
             .try_for_each(|host| self.record_set_aside_store(*host))
     }
 
-    /// Kills a process or cuts its power. Call it within [`World::inject_faults`].
+    /// Kills a process or cuts its power. Call it within [`World::inject_destructive_faults`].
     pub(super) fn crash(&self, host: Host) {
         let is_power_cut = self.chance_percent(50);
         let seed = self.random.borrow_mut().next();
         if is_power_cut {
-            self.power_cuts.set(self.power_cuts.get() + 1);
+            self.power_cut_count.set(self.power_cut_count.get() + 1);
         }
 
         let mut server = self.servers[host].borrow_mut();
-        server.is_enabled = false;
+        server.should_run = false;
         server.machine.crash(if is_power_cut {
             CrashKind::Power(seed)
         } else {
@@ -219,7 +220,7 @@ impl World {
     }
 
     /// Replaces the disks of a machine whose node does not run. Call it within
-    /// [`World::inject_faults`].
+    /// [`World::inject_destructive_faults`].
     pub(super) fn replace_disks(&self, host: Host, disks: Disks) {
         let mut server = self.servers[host].borrow_mut();
         server.machine.restore_disks(disks);
@@ -234,7 +235,7 @@ impl World {
         let mut server = self.servers[host].borrow_mut();
         // The volume of another cluster is no earlier state of this member. A member that has left
         // may have set its store aside, and an image would not contain that store.
-        if server.has_foreign_volume || server.machine.has_left() {
+        if server.has_foreign_volume || server.machine.has_left_cluster() {
             return;
         }
 
@@ -248,24 +249,28 @@ impl World {
         server.images.push(image);
     }
 
-    /// Injects faults that may destroy data. What is missing before them, or goes missing after
-    /// them, is the fault of a node.
-    pub(super) fn inject_faults(&self, faults: impl FnOnce()) -> CheckResult {
-        self.check_copies()?;
+    /// Runs `faults`, which may destroy data, and records which writes survive them. Nodes are
+    /// blamed for any write that is missing before the faults, or that disappears after them.
+    pub(super) fn inject_destructive_faults(&self, faults: impl FnOnce()) -> CheckResult {
+        self.check_no_last_copy_destroyed()?;
         faults();
-        self.ledger.borrow_mut().record_fault(&self.all_contents()?);
+        self.ledger
+            .borrow_mut()
+            .record_fault(&self.all_stored_writes()?);
         // Earlier responses may come from disks that no longer exist.
         self.read_responses.borrow_mut().clear();
         Ok(())
     }
 
     /// Checks that no node has destroyed the last copy of an acknowledged write.
-    pub(super) fn check_copies(&self) -> CheckResult {
-        self.ledger.borrow_mut().check_copies(&self.all_contents()?)
+    pub(super) fn check_no_last_copy_destroyed(&self) -> CheckResult {
+        self.ledger
+            .borrow_mut()
+            .check_no_last_copy_destroyed(&self.all_stored_writes()?)
     }
 
     /// What a machine holds in its log and its store.
-    pub(super) fn contents(&self, host: Host) -> CheckResult<StoredWrites> {
+    pub(super) fn stored_writes(&self, host: Host) -> CheckResult<StoredWrites> {
         let machine = &self.servers[host].borrow().machine;
         self.read_stored_writes(machine)
             .map_err(|error| format!("cannot read the disks of node {host}: {error:#}"))
@@ -283,14 +288,14 @@ impl World {
     }
 
     /// The contents of the disks of all machines, and of the stores that were set aside.
-    fn all_contents(&self) -> CheckResult<Vec<StoredWrites>> {
+    fn all_stored_writes(&self) -> CheckResult<Vec<StoredWrites>> {
         let mut all = Vec::new();
         for host in self.hosts() {
             self.record_set_aside_store(host)?;
             let set_aside_writes = self.servers[host].borrow().set_aside_writes.clone();
-            // The data of a member that has left are as good as deleted.
-            if !self.servers[host].borrow().machine.has_left() {
-                all.push(self.contents(host)?);
+            // The disks of a member that has left are emptied at its next start, so ignore them.
+            if !self.servers[host].borrow().machine.has_left_cluster() {
+                all.push(self.stored_writes(host)?);
             }
             all.push(StoredWrites {
                 all: set_aside_writes,
@@ -305,22 +310,23 @@ impl World {
     fn record_set_aside_store(&self, host: Host) -> CheckResult {
         let server = &self.servers[host];
         // Only a member that has left sets its store aside, and it does so by renaming `store_dir`.
-        if !server.borrow().machine.has_left() || server.borrow().store_dir.exists() {
+        if !server.borrow().machine.has_left_cluster() || server.borrow().store_dir.exists() {
             return Ok(());
         }
 
         self.record_coverage("stores set aside");
-        let applied = self.contents(host)?.applied;
+        let applied = self.stored_writes(host)?.applied;
         server.borrow_mut().set_aside_writes.extend(applied);
         server.borrow().create_store_dir();
         Ok(())
     }
 
-    /// Restarts the nodes that end by themselves. Returns only with a violation.
-    pub(super) async fn supervise(&self) -> CheckResult {
+    /// The supervisor: restarts each node that exits although it should run. Returns only with a
+    /// violation.
+    pub(super) async fn restart_exited_nodes(&self) -> CheckResult {
         loop {
             sleep(SUPERVISION_INTERVAL).await;
-            for host in self.hosts().filter(|host| self.is_enabled(*host)) {
+            for host in self.hosts().filter(|host| self.should_run(*host)) {
                 let exit = self.servers[host].borrow_mut().machine.take_exit();
                 if let Some(exit) = &exit {
                     self.handle_exit(host, exit)?;
@@ -329,10 +335,10 @@ impl World {
                 let mut server = self.servers[host].borrow_mut();
                 // After a refusal, the start is repeated with a delay. It does nothing while a
                 // process runs.
-                let is_due = server
+                let is_retry_due = server
                     .refused_at
                     .is_some_and(|at| at.elapsed() >= RESTART_DELAY);
-                if is_due || matches!(exit, Some(Exit::Restart(_))) {
+                if is_retry_due || matches!(exit, Some(Exit::Restart(_))) {
                     server.machine.start();
                 }
             }
@@ -346,18 +352,18 @@ impl World {
             Exit::Restart(reason) => {
                 self.trace
                     .log(format_args!("node {host} restarts: {reason}"));
-                if self.servers[host].borrow().machine.has_left() {
+                if self.servers[host].borrow().machine.has_left_cluster() {
                     self.record_coverage("older copies that join as new members");
                 }
                 self.record_set_aside_store(host)
             }
             Exit::Error(reason) if REFUSAL_MESSAGES.iter().any(|part| reason.contains(part)) => {
                 self.trace.log(format_args!("node {host} exits: {reason}"));
-                let earlier = self.servers[host]
+                let previous_refusal = self.servers[host]
                     .borrow_mut()
                     .refused_at
                     .replace(Instant::now());
-                if earlier.is_none() {
+                if previous_refusal.is_none() {
                     self.record_coverage("nodes that refuse to run");
                 }
                 Ok(())
@@ -366,10 +372,10 @@ impl World {
         }
     }
 
-    /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the
+    /// Runs another cluster on a separate network, if the seed needs one. Returns a host, and the
     /// volume that it had in that cluster.
     pub(super) async fn create_foreign_volume(&self) -> Option<(Host, Disks)> {
-        // The stranger is the machine that gets the other cluster's volume in the first incident.
+        // `stranger` is the machine that gets the other cluster's volume in the first incident.
         let host = self.setup.stranger?;
         let cluster = ClusterSettings {
             first_host: host,

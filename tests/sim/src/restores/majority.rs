@@ -1,5 +1,5 @@
 //! The opposite of fork detection: while a majority of the members is intact and connected, it
-//! serves and is never called forked.
+//! serves and is never reported as forked.
 //!
 //! A *fork* means that members have committed different histories. Those on the losing side are
 //! *outvoted*. A member is `Intact` if it has all that it stored, and `Affected` if its disks were
@@ -17,35 +17,36 @@ use super::{
 };
 use crate::{host::Exit, net::Host};
 
-/// The time in which members that were started have compared their logs. Before that, one of them
-/// may have met only restored members.
+/// Long enough for members that were just started to compare their logs. Before that, one of them
+/// may have been in contact only with restored members.
 const LOG_COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
 impl World {
     /// The intact members that have run for at least `uptime`. Empty unless they are a majority.
     fn intact_majority(&self, uptime: Duration) -> Vec<Host> {
         let mut hosts = self.member_hosts();
-        let size = hosts.len();
+        let member_count = hosts.len();
         hosts.retain(|host| {
             let server = self.servers[*host].borrow();
             server.role == Role::Intact
-                && server.is_enabled
+                && server.should_run
                 && server.started_at.elapsed() >= uptime
         });
-        if hosts.len() * 2 > size {
+        if hosts.len() * 2 > member_count {
             hosts
         } else {
             Vec::new()
         }
     }
 
+    /// Whether no member is affected. Machines that are not members do not count.
     fn are_all_intact(&self) -> bool {
         self.hosts().all(|host| self.role(host) != Role::Affected)
     }
 
     /// The members that have no reason to stop. If all are intact, it does not matter how many of
     /// them run.
-    fn protected_members(&self) -> Vec<Host> {
+    fn members_that_must_keep_running(&self) -> Vec<Host> {
         if self.are_all_intact() {
             self.member_hosts()
         } else {
@@ -56,21 +57,21 @@ impl World {
     /// Stops counting lagging members as intact if a replaced disk starts before an intact majority
     /// runs. Together they can elect a leader that lacks committed entries, and that is a real
     /// fork. `order` lists the machines that are about to start.
-    pub(super) fn exclude_lagging_members(&self, order: &[Host]) -> CheckResult {
+    pub(super) fn mark_lagging_members_affected(&self, order: &[Host]) -> CheckResult {
         let is_intact = |host: &Host| self.role(*host) == Role::Intact;
-        let running = self.hosts().filter(|host| self.is_enabled(*host)).count();
+        let running = self.hosts().filter(|host| self.should_run(*host)).count();
         let starting = order
             .iter()
             .copied()
             .filter(|host| !self.servers[*host].borrow().has_foreign_volume);
-        // The running members, and the intact ones that start first, are a majority.
-        if (running + starting.take_while(is_intact).count()) * 2 > self.host_count.get() {
+        let up_before_first_replaced_disk = running + starting.take_while(is_intact).count();
+        if up_before_first_replaced_disk * 2 > self.host_count.get() {
             return Ok(());
         }
 
         let mut log_ends = Vec::new();
         for host in self.hosts().filter(is_intact) {
-            log_ends.push((host, self.contents(host)?.log_end));
+            log_ends.push((host, self.stored_writes(host)?.log_end));
         }
 
         let latest = log_ends.iter().filter_map(|(_, end)| *end).max();
@@ -82,11 +83,12 @@ impl World {
         Ok(())
     }
 
-    /// Returns only with a violation.
+    /// Keeps checking that no member of an intact majority considers itself outvoted. Returns only
+    /// with a violation.
     pub(super) async fn watch_intact_members(&self) -> CheckResult {
         loop {
             sleep(POLL_INTERVAL).await;
-            for host in self.protected_members() {
+            for host in self.members_that_must_keep_running() {
                 if self.node(host).is_some_and(|node| is_outvoted(&node)) {
                     return Err(format!(
                         "an intact majority is called forked: node {host} says that it is outvoted"
@@ -100,7 +102,7 @@ impl World {
     /// the exit by starting the node again.
     pub(super) fn check_exit(&self, host: Host, exit: &Exit) -> CheckResult {
         let (Exit::Restart(reason) | Exit::Error(reason)) = exit;
-        if self.protected_members().contains(&host) {
+        if self.members_that_must_keep_running().contains(&host) {
             return Err(format!(
                 "an intact majority does not serve: node {host} exits: {reason}"
             ));

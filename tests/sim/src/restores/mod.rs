@@ -15,10 +15,11 @@
 //! | the status reports a fork, and its commands lead to a healthy cluster | `forks`, `operator` |
 //! | an outvoted side does not serve when it loses contact with the other side | `forks` |
 //! | an intact majority serves, and is never called forked | `majority` |
-//! | members that a recovery gave up stop for good, and keep their data | `situations::recovery` |
+//! | members that `quorate recover` has replaced stop permanently, and keep their data | `situations::recovery` |
 //!
-//! In a fork, members have committed different histories. A founder is an initial member of the
-//! cluster, and a foreign volume holds the data of another cluster.
+//! In a fork, members have committed different histories, and the losing side is outvoted. A
+//! founder is an initial member of the cluster, and a foreign volume holds the data of another
+//! cluster.
 
 mod clients;
 mod contents;
@@ -74,7 +75,8 @@ struct World {
     net: Arc<Net>,
     temp_dir: Box<Path>,
     random: RefCell<Random>,
-    /// By host, including those that have not joined yet, and one spare machine for each voter.
+    /// The machines, indexed by host. They include those that have not joined yet, and one spare
+    /// machine for each voter.
     servers: Vec<RefCell<Server>>,
     /// The number of hosts in use.
     host_count: Cell<usize>,
@@ -86,9 +88,9 @@ struct World {
     /// Increases whenever the cluster may have given up a history. Images of an earlier epoch may
     /// belong to that history.
     epoch: Cell<u64>,
-    power_cuts: Cell<u64>,
+    power_cut_count: Cell<u64>,
     /// How often the run has reached each case that `record_coverage` names.
-    counts: RefCell<BTreeMap<String, u64>>,
+    coverage_counts: RefCell<BTreeMap<String, u64>>,
 }
 
 /// Runs a seed. Must be called inside the simulation's runtime.
@@ -104,7 +106,7 @@ pub(crate) async fn run(
     let result = tokio::select! {
         biased;
         result = Box::pin(world.run_situation()) => result,
-        result = Box::pin(world.supervise()) => result,
+        result = Box::pin(world.restart_exited_nodes()) => result,
         result = Box::pin(world.watch_intact_members()) => result,
         result = Box::pin(world.keep_reading()) => result,
         result = Box::pin(world.keep_writing()) => result,
@@ -146,8 +148,8 @@ impl World {
             read_responses: RefCell::default(),
             forks: RefCell::default(),
             epoch: Cell::new(0),
-            power_cuts: Cell::new(0),
-            counts: RefCell::default(),
+            power_cut_count: Cell::new(0),
+            coverage_counts: RefCell::default(),
             setup,
             trace,
             verdict,
@@ -166,8 +168,7 @@ impl World {
             Situation::MissedTerms => Box::pin(self.run_missed_terms()).await?,
             Situation::SecondProcess => Box::pin(self.run_second_process()).await?,
         }
-        // No node may have destroyed the last copy of an acknowledged write.
-        self.check_copies()
+        self.check_no_last_copy_destroyed()
     }
 
     async fn run_incidents(&self) -> CheckResult {
@@ -175,9 +176,10 @@ impl World {
         self.bootstrap().await?;
 
         for _ in 0..self.setup.incidents {
-            self.run_normally().await?;
+            self.run_normal_operation().await?;
             // Only the first incident gets the foreign volume.
-            if !self.run_incident(foreign.take()).await? {
+            let has_quorum = self.run_incident(foreign.take()).await?;
+            if !has_quorum {
                 self.record_coverage("incidents that leave no quorum");
                 break;
             }
@@ -186,33 +188,37 @@ impl World {
     }
 
     fn outcome(&self) -> Outcome {
-        let (trace, event_count) = self.trace.hash_and_event_count();
+        let (trace_hash, event_count) = self.trace.hash_and_event_count();
         let ledger = self.ledger.borrow();
-        let mut counts = self.counts.borrow().clone();
+        let mut counts = self.coverage_counts.borrow().clone();
         counts.insert("snapshots".to_owned(), self.net.snapshot_count());
         counts.insert(
             "exception: lost writes that were only in a log".to_owned(),
-            ledger.excused_count(),
+            ledger.tolerated_loss_count(),
         );
 
         Outcome {
             seed: self.seed,
-            trace,
+            trace: trace_hash,
             notes: event_count,
             simulated_ms: self.trace.now_ns() / 1_000_000,
             operations: ledger.sent_count(),
             acknowledged: ledger.acknowledged_count(),
             faults: ledger.fault_count(),
-            power_cuts: self.power_cuts.get(),
+            power_cuts: self.power_cut_count.get(),
             counts,
             violations: self.verdict.violations(),
         }
     }
 
-    /// Notes that the run has reached a case.
+    /// Counts that the run has reached a named case, to show which cases the seeds cover.
     fn record_coverage(&self, case: &str) {
         self.trace.log(format_args!("counted: {case}"));
-        *self.counts.borrow_mut().entry(case.to_owned()).or_default() += 1;
+        *self
+            .coverage_counts
+            .borrow_mut()
+            .entry(case.to_owned())
+            .or_default() += 1;
     }
 
     fn hosts(&self) -> Range<Host> {

@@ -25,9 +25,9 @@ use crate::{
     net::{Host, Net},
 };
 
-/// How long the operator waits for a node that neither serves nor says why. It exceeds the time for
-/// which starting nodes wait for entries that are not committed, and that after which autopilot
-/// replaces a member that has returned with a new ID.
+/// How long the operator waits for a node that neither serves nor says why. It exceeds two delays:
+/// how long a starting node waits for uncommitted entries, and how long autopilot takes to replace
+/// a member that has returned with a new ID.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the status may take to show a change, according to docs/operating/findings.md.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
@@ -81,13 +81,15 @@ impl World {
             .await
     }
 
-    /// Starts the voters that are no founders. With `--join`, they need no command.
+    /// Adds and starts the voters that are not founders. If the setup `joins` with `--join`, they
+    /// add themselves.
     pub(super) async fn grow_cluster(&self) -> CheckResult {
         self.hosts()
-            .filter(|host| !self.is_enabled(*host))
+            .filter(|host| !self.should_run(*host))
             .for_each(|host| self.start(host));
         // The commands go to node 0, which may be one of those that have just been started.
-        self.wait_until("node 0 does not start", || self.node(0).is_some())
+        let coordinator = 0;
+        self.wait_until("node 0 does not start", || self.node(coordinator).is_some())
             .await?;
 
         for host in self.host_count.get()..self.setup.voters {
@@ -95,7 +97,7 @@ impl World {
             if self.setup.joins {
                 self.start(host)
             } else {
-                self.add_member(0, host).await?
+                self.add_member(coordinator, host).await?
             }
             self.take_images(Some(self.epoch.get()));
         }
@@ -139,19 +141,20 @@ impl World {
         has_intact_majority: bool,
     ) -> CheckResult<Option<ServingSide>> {
         let started_at = Instant::now();
+        // The main side is the largest one that serves.
         let mut main_membership = None;
         let mut changed_at = started_at;
         loop {
             sleep(POLL_INTERVAL).await;
-            // A violation must not rest on an old report of a fork, which can count members that
-            // have died since.
+            // A violation must not be based on an old report of a fork, which can count members
+            // that have died since.
             if started_at.elapsed() > STEP_TIMEOUT {
-                self.refresh_reports().await;
+                self.refresh_fork_reports().await;
             }
 
             let sides = serving_sides(&self.read_responses.borrow());
-            let pending = self.pending_violation(&sides, has_intact_majority);
-            if let Some(violation) = pending
+            let pending_violation = self.violation_if_unchanged(&sides, has_intact_majority);
+            if let Some(violation) = pending_violation
                 && started_at.elapsed() > STEP_TIMEOUT
             {
                 return Err(violation.to_owned());
@@ -169,14 +172,17 @@ impl World {
                 self.forks.borrow().reported.is_empty() || changed_at.elapsed() >= STATUS_DELAY;
             let is_settled = (self.is_outcome_clear(main_side.as_ref()) && is_status_current)
                 || started_at.elapsed() > SETTLE_TIMEOUT;
-            if is_settled && pending.is_none() && self.forks.borrow().unreported().is_empty() {
+            if is_settled
+                && pending_violation.is_none()
+                && self.forks.borrow().unreported().is_empty()
+            {
                 return Ok(main_side);
             }
         }
     }
 
-    /// The violation if the cluster stays as it is.
-    fn pending_violation(
+    /// The violation to report if the cluster stays in its current state until the timeout.
+    fn violation_if_unchanged(
         &self,
         sides: &[ServingSide],
         has_intact_majority: bool,
@@ -186,6 +192,7 @@ impl World {
             .iter()
             .map(|side| side.membership.cluster_id)
             .collect();
+        let has_sides_in_same_cluster = clusters.len() < sides.len();
         // Only a side with a majority names the other one as the culprit.
         let forks = self.forks.borrow();
         let has_majority_side = forks
@@ -197,7 +204,7 @@ impl World {
             Some("an intact majority does not serve")
         } else if has_majority_side && serving_count == 0 {
             Some("the side of a fork that has the majority does not serve")
-        } else if clusters.len() < sides.len() {
+        } else if has_sides_in_same_cluster {
             Some("two sides of one cluster keep serving")
         } else {
             None
@@ -225,7 +232,7 @@ impl World {
 
     /// Keeps the side that serves: stops the other nodes, moves their data aside, removes their
     /// members, and adds them again.
-    pub(super) async fn repair(&self, main_side: &ServingSide) -> CheckResult {
+    pub(super) async fn replace_non_serving_members(&self, main_side: &ServingSide) -> CheckResult {
         let coordinator = main_side.hosts[0];
         let advised_ids = self.advised_removals(main_side).await?;
         self.check_outvoted_side_never_serves(&main_side.hosts)
@@ -238,8 +245,8 @@ impl World {
         self.trace
             .log(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
-        // Data that is lost within `inject_faults` is not blamed on the nodes.
-        self.inject_faults(|| {
+        // Data that is lost within `inject_destructive_faults` is not blamed on the nodes.
+        self.inject_destructive_faults(|| {
             others
                 .iter()
                 .for_each(|host| self.replace_disks(*host, Disks::empty()))
@@ -266,6 +273,7 @@ impl World {
         Ok(())
     }
 
+    /// Removes the members that do not serve, `advised_ids` first, and adds `hosts` as new members.
     async fn replace_members(
         &self,
         main_side: &ServingSide,
@@ -277,7 +285,8 @@ impl World {
             self.remove_member(coordinator, *id).await?;
         }
 
-        // The messages of the nodes that refuse to run give the same advice.
+        // Also remove all other members outside the serving side, as the error messages of the
+        // nodes that refuse to run advise.
         while let Some(member) = self
             .members(coordinator)
             .iter()
@@ -315,6 +324,7 @@ impl World {
             return Ok(Vec::new());
         };
 
+        // The advice quotes each command in backticks, with the member ID in hexadecimal.
         let advice = finding.evidence.join(" ");
         let ids = advice
             .split('`')
@@ -388,8 +398,8 @@ impl World {
         .await
     }
 
-    /// Repeats a command until it has had its effect. The cluster refuses it while it takes a
-    /// stopped member for a running one.
+    /// Repeats a command until it has had its effect. The cluster refuses it for as long as it
+    /// still considers a stopped member to be running.
     async fn change_members(
         &self,
         coordinator: Host,

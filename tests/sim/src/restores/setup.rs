@@ -14,8 +14,8 @@ use crate::{
     random::Random,
 };
 
-/// A snapshot count that no run reaches, so that members catch up from the log.
-pub(super) const NO_SNAPSHOTS: u64 = 1000;
+/// A `--snapshot-count` that no run reaches, so that members catch up from the log.
+pub(super) const UNREACHABLE_SNAPSHOT_COUNT: u64 = 1000;
 
 /// What happens to the cluster in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -45,8 +45,8 @@ impl Situation {
         value.get_name().to_owned()
     }
 
-    /// Resolves [`Situation::Any`]. The choice has its own random stream, so naming the result
-    /// repeats the same run.
+    /// Resolves [`Situation::Any`]. The choice has its own random stream, so the same seed gives
+    /// the same run if the chosen situation is named on the command line.
     pub(super) fn for_seed(self, seed: u64) -> Situation {
         if self != Situation::Any {
             return self;
@@ -79,7 +79,8 @@ impl Situation {
 
         // A cluster that grows begins with the next smaller odd number of voters.
         let grows = voters > 1 && random.chance_percent(25);
-        (if grows { voters - 2 } else { voters }, voters)
+        let founders = if grows { voters - 2 } else { voters };
+        (founders, voters)
     }
 }
 
@@ -89,9 +90,11 @@ pub(super) struct Setup {
     /// `cluster.nodes` counts the founders. The other voters join later, so that images from a
     /// smaller cluster exist.
     pub cluster: ClusterSettings,
+    /// The number of voters once all have joined.
     pub voters: usize,
     /// Whether the nodes use `--join` instead of `--initial-cluster`.
     pub joins: bool,
+    /// How many times disks are replaced in the run.
     pub incidents: u64,
     /// The machine that gets the volume of another cluster in the first incident.
     pub stranger: Option<Host>,
@@ -102,8 +105,13 @@ impl Setup {
         let (founders, voters) = situation.draw_sizes(random);
         let snapshot_counts = match situation {
             // Only without snapshots can a store stay unsynced while its member catches up.
-            Situation::MissedTerms => [8, NO_SNAPSHOTS, NO_SNAPSHOTS, NO_SNAPSHOTS],
-            _ => [3, 3, 8, NO_SNAPSHOTS],
+            Situation::MissedTerms => [
+                8,
+                UNREACHABLE_SNAPSHOT_COUNT,
+                UNREACHABLE_SNAPSHOT_COUNT,
+                UNREACHABLE_SNAPSHOT_COUNT,
+            ],
+            _ => [3, 3, 8, UNREACHABLE_SNAPSHOT_COUNT],
         };
 
         let cluster = ClusterSettings {
@@ -149,10 +157,11 @@ impl Setup {
 
     /// Like [`Setup::flags`], for a cluster on these hosts.
     pub(super) fn flags_for_hosts(&self, hosts: Range<Host>, is_founder: bool) -> String {
-        let join_hosts =
-            |entry: fn(Host) -> String| hosts.clone().map(entry).collect::<Vec<_>>().join(",");
-        let addresses = join_hosts(|host| Net::peer_url(host).replace("http://", ""));
-        let members = join_hosts(|host| format!("n{host}={}", Net::peer_url(host)));
+        let comma_separated = |format_host: fn(Host) -> String| {
+            hosts.clone().map(format_host).collect::<Vec<_>>().join(",")
+        };
+        let addresses = comma_separated(|host| Net::peer_url(host).replace("http://", ""));
+        let members = comma_separated(|host| format!("n{host}={}", Net::peer_url(host)));
 
         match (self.joins, is_founder) {
             (true, true) => format!(

@@ -32,8 +32,12 @@ use super::{
 const REAP_AFTER: Duration = Duration::from_secs(5);
 
 /// Nodes that discover each other, and soon remove a dead member.
-fn cluster_with_reaping(world: &World, count: usize, initial_members: usize) -> TestCluster {
-    TestCluster::with_discovery(world, count, initial_members)
+fn cluster_with_reaping(
+    world: &World,
+    machine_count: usize,
+    initial_members: usize,
+) -> TestCluster {
+    TestCluster::with_discovery(world, machine_count, initial_members)
         .with_flags(&format!("--reap-after={}s", REAP_AFTER.as_secs()))
 }
 
@@ -86,7 +90,10 @@ pub(super) fn find_silent_member(report: &AutopilotReport) -> Option<(u64, Optio
     Some((member.for_ms, member.next.clone()))
 }
 
-async fn wait_for_members(nodes: &[RunningNode], names: &[&str], voters: usize) {
+/// An expected number of voters.
+struct Voters(usize);
+
+async fn wait_for_members(nodes: &[RunningNode], names: &[&str], Voters(voters): Voters) {
     wait_until(
         &format!("members {names:?}, {voters} of them voters"),
         || {
@@ -98,11 +105,11 @@ async fn wait_for_members(nodes: &[RunningNode], names: &[&str], voters: usize) 
     .await;
 }
 
-/// Writes one key after another, on any node that accepts the write.
+/// Writes the keys `prefix/0`, `prefix/1` and so on, on any node that accepts the write.
 struct WriteLoad {
     nodes: Arc<Mutex<Vec<Node>>>,
     stop: Arc<AtomicBool>,
-    written: Arc<AtomicUsize>,
+    write_count: Arc<AtomicUsize>,
     writer: JoinHandle<()>,
 }
 
@@ -116,17 +123,17 @@ impl WriteLoad {
         let handles: Vec<Node> = nodes.iter().map(|server| server.node.clone()).collect();
         let nodes = Arc::new(Mutex::new(handles));
         let stop = Arc::new(AtomicBool::new(false));
-        let written = Arc::new(AtomicUsize::new(0));
+        let write_count = Arc::new(AtomicUsize::new(0));
         let writer = tokio::spawn(write_until_stopped(
             nodes.clone(),
             stop.clone(),
-            written.clone(),
+            write_count.clone(),
             prefix,
         ));
         WriteLoad {
             nodes,
             stop,
-            written,
+            write_count,
             writer,
         }
     }
@@ -137,9 +144,9 @@ impl WriteLoad {
     }
 
     async fn wait_for_progress(&self) {
-        let before = self.written.load(Ordering::Relaxed);
+        let before = self.write_count.load(Ordering::Relaxed);
         wait_until("writes", || {
-            self.written.load(Ordering::Relaxed) >= before + WRITES_MIN
+            self.write_count.load(Ordering::Relaxed) >= before + WRITES_MIN
         })
         .await;
     }
@@ -150,8 +157,8 @@ impl WriteLoad {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.await.unwrap();
 
-        let written = self.written.load(Ordering::Relaxed);
-        for i in 0..written {
+        let write_count = self.write_count.load(Ordering::Relaxed);
+        for i in 0..write_count {
             assert!(
                 nodes[0].get(&format!("{prefix}/{i}")).await.is_some(),
                 "{prefix}/{i} is lost"
@@ -164,7 +171,7 @@ impl WriteLoad {
 async fn write_until_stopped(
     nodes: Arc<Mutex<Vec<Node>>>,
     stop: Arc<AtomicBool>,
-    written: Arc<AtomicUsize>,
+    write_count: Arc<AtomicUsize>,
     prefix: &'static str,
 ) {
     let mut attempts = 0;
@@ -176,13 +183,13 @@ async fn write_until_stopped(
         attempts += 1;
 
         let put = Command::Put(Put {
-            key: format!("{prefix}/{}", written.load(Ordering::Relaxed)).into(),
+            key: format!("{prefix}/{}", write_count.load(Ordering::Relaxed)).into(),
             value: Bytes::from_static(&[7; 100]),
             ..Put::default()
         });
         let deadline = Instant::now() + Duration::from_secs(2);
         if node.propose(put, deadline).await.is_ok() {
-            written.fetch_add(1, Ordering::Relaxed);
+            write_count.fetch_add(1, Ordering::Relaxed);
         }
         sleep(WRITE_INTERVAL).await;
     }
@@ -191,33 +198,35 @@ async fn write_until_stopped(
 #[test]
 fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 4, 3);
+        let (machine_count, initial_members) = (4, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         nodes.push(cluster.start(3).await);
-        wait_for_members(&nodes, &["n0", "n1", "n2", "n3"], 3).await;
+        wait_for_members(&nodes, &["n0", "n1", "n2", "n3"], Voters(3)).await;
 
         let load = WriteLoad::start(&nodes[1..], "replaced");
         nodes.remove(0).stop().await;
         // Until the learner has caught up, the dead voter is kept.
-        let next = nodes[0]
+        let replacement = nodes[0]
             .wait_for_report("a replacement", |report| {
-                let (_, next) = find_silent_member(report)?;
-                next.filter(|next| next.action == "replace")
+                let (_, next_action) = find_silent_member(report)?;
+                next_action.filter(|next_action| next_action.action == "replace")
             })
             .await;
         // The cluster does not need the dead voter for its quorum.
         load.wait_for_progress().await;
         let learner = format!("{:x}", nodes[2].id());
-        assert_eq!(next.by, Some(learner));
-        assert!(next.in_ms.unwrap() <= REAP_AFTER.as_millis() as u64);
+        assert_eq!(replacement.by, Some(learner));
+        assert!(replacement.in_ms.unwrap() <= REAP_AFTER.as_millis() as u64);
 
-        wait_for_members(&nodes, &["n1", "n2", "n3"], 3).await;
+        wait_for_members(&nodes, &["n1", "n2", "n3"], Voters(3)).await;
         load.finish_and_verify(&nodes, "replaced").await;
         let report = nodes[2].autopilot_report().await;
         assert!(
             report.healthy && report.failure_tolerance == 1,
             "{report:?}"
         );
+        // The only decision was to replace n0 with n3.
         let decisions: Vec<_> = report
             .decisions
             .iter()
@@ -225,20 +234,21 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
             .collect();
         assert_eq!(decisions, [("replace", "n0n3".to_owned())]);
 
-        // The dead voter was removed for good, and no more voters can be removed.
+        // The dead voter was removed permanently, and cannot start again.
         let error = cluster.run_until_error(0).await;
         assert!(error.contains("was removed from its cluster"), "{error}");
 
+        // A second dead voter is kept, because only three remain.
         nodes.remove(0).stop().await;
-        // The leader has had several opportunities to remove the member.
-        let long_ms = (REAP_AFTER + Duration::from_secs(1)).as_millis() as u64;
-        let (_, next) = nodes[0]
+        // After this time, the leader has had several opportunities to remove the member.
+        let silence_ms_min = (REAP_AFTER + Duration::from_secs(1)).as_millis() as u64;
+        let (_, next_action) = nodes[0]
             .wait_for_report("a silent member", |report| {
-                find_silent_member(report).filter(|(for_ms, _)| *for_ms > long_ms)
+                find_silent_member(report).filter(|(for_ms, _)| *for_ms > silence_ms_min)
             })
             .await;
         let report = nodes[0].autopilot_report().await;
-        let next_action = next.unwrap();
+        let next_action = next_action.unwrap();
         assert_eq!(next_action.action, "keep", "{next_action:?}");
         assert!(next_action.why.unwrap().contains("--min-voters"));
         assert_eq!((report.members.len(), report.failure_tolerance), (3, 0));
@@ -249,7 +259,8 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
 #[test]
 fn stopping_leader_transfers_leadership_first() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 3, 3);
+        let (machine_count, initial_members) = (3, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         for prefix in ["first", "second", "third"] {
             nodes[0].put("a", "1").await;
@@ -286,7 +297,9 @@ fn stopping_leader_transfers_leadership_first() {
 #[test]
 fn a_member_that_lost_its_data_replaces_itself() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 3, 3).with_flags("--reap-after=10m");
+        let (machine_count, initial_members) = (3, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members)
+            .with_flags("--reap-after=10m");
         let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
 
@@ -303,7 +316,7 @@ fn a_member_that_lost_its_data_replaces_itself() {
             !nodes[2].node.status().is_learner,
             "the next member could be stopped"
         );
-        wait_for_members(&nodes, &["n0", "n1", "n2"], 3).await;
+        wait_for_members(&nodes, &["n0", "n1", "n2"], Voters(3)).await;
         let id = nodes[2].id();
         assert_ne!(id, lost_id);
         assert!(
@@ -323,11 +336,12 @@ fn a_member_that_lost_its_data_replaces_itself() {
 #[test]
 fn full_restart_keeps_all_members_and_dead_members_are_reaped() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 6, 5);
+        let (machine_count, initial_members) = (6, 5);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         nodes.push(cluster.start(5).await);
-        let all = ["n0", "n1", "n2", "n3", "n4", "n5"];
-        wait_for_members(&nodes, &all, 5).await;
+        let all_names = ["n0", "n1", "n2", "n3", "n4", "n5"];
+        wait_for_members(&nodes, &all_names, Voters(5)).await;
 
         stop_all(nodes).await;
         // Long enough for a member to be removed. No node runs, so there is no event to wait for.
@@ -335,21 +349,21 @@ fn full_restart_keeps_all_members_and_dead_members_are_reaped() {
         let mut nodes = cluster.start_all(0..6).await;
 
         nodes[0].put("a", "1").await;
-        wait_for_members(&nodes, &all, 5).await;
+        wait_for_members(&nodes, &all_names, Voters(5)).await;
         let report = nodes[3].autopilot_report().await;
         assert!(report.decisions.is_empty(), "{report:?}");
 
-        // The learner, and then two of five voters: the cluster does not need them.
+        // Stop the learner, and then two of the five voters. All three are removed.
         let learner = nodes
             .iter()
             .position(|server| server.node.status().is_learner)
             .unwrap();
         assert_eq!(learner, 5);
         nodes.pop().unwrap().stop().await;
-        wait_for_members(&nodes, &all[..5], 5).await;
+        wait_for_members(&nodes, &all_names[..5], Voters(5)).await;
         nodes.pop().unwrap().stop().await;
         nodes.pop().unwrap().stop().await;
-        wait_for_members(&nodes, &all[..3], 3).await;
+        wait_for_members(&nodes, &all_names[..3], Voters(3)).await;
         stop_all(nodes).await;
     });
 }
@@ -357,18 +371,21 @@ fn full_restart_keeps_all_members_and_dead_members_are_reaped() {
 #[test]
 fn dead_voter_is_replaced_from_a_zone_without_voters() {
     simulate(async |world| {
-        let mut cluster = cluster_with_reaping(world, 6, 3).with_flags("--max-voters=3");
+        let (machine_count, initial_members) = (6, 3);
+        let mut cluster = cluster_with_reaping(world, machine_count, initial_members)
+            .with_flags("--max-voters=3");
         for (host, zone) in ["a", "b", "b", "a", "c", "b"].into_iter().enumerate() {
             cluster.add_flags(host, &format!("--zone={zone}"));
         }
         let mut nodes = cluster.bootstrap().await;
-        for i in 3..6 {
-            nodes.push(cluster.start(i).await);
+        for host in 3..6 {
+            nodes.push(cluster.start(host).await);
         }
-        wait_for_members(&nodes, &["n0", "n1", "n2", "n3", "n4", "n5"], 3).await;
+        wait_for_members(&nodes, &["n0", "n1", "n2", "n3", "n4", "n5"], Voters(3)).await;
 
+        // The voters are in the zones a, b and b. The learner in zone c must replace n2.
         nodes.remove(2).stop().await;
-        wait_for_members(&nodes, &["n0", "n1", "n3", "n4", "n5"], 3).await;
+        wait_for_members(&nodes, &["n0", "n1", "n3", "n4", "n5"], Voters(3)).await;
 
         let report = nodes[3].autopilot_report().await;
         let voting = report
@@ -385,23 +402,26 @@ fn dead_voter_is_replaced_from_a_zone_without_voters() {
 async fn grow_under_load(
     cluster: &TestCluster,
     nodes: &mut Vec<RunningNode>,
-    count: usize,
+    target_size: usize,
     prefix: &'static str,
 ) {
     let writes = WriteLoad::start(nodes, prefix);
-    let joining = cluster.start_all(nodes.len()..count).await;
+    let joining = cluster.start_all(nodes.len()..target_size).await;
     nodes.extend(joining);
     wait_until("the new members vote", || {
-        nodes.iter().all(|server| server.node.voters() == count)
+        nodes
+            .iter()
+            .all(|server| server.node.voters() == target_size)
     })
     .await;
     writes.finish_and_verify(nodes, prefix).await;
 }
 
-/// The leader always leaves first, because that is the hardest case.
-async fn shrink_under_load(nodes: &mut Vec<RunningNode>, count: usize, prefix: &'static str) {
+/// Makes members leave until `target_size` remain. The leader always leaves first, because that is
+/// the hardest case.
+async fn shrink_under_load(nodes: &mut Vec<RunningNode>, target_size: usize, prefix: &'static str) {
     let writes = WriteLoad::start(nodes, prefix);
-    while nodes.len() > count {
+    while nodes.len() > target_size {
         let leader = wait_for_leader(nodes).await;
         let leaving = nodes.remove(leader);
         writes.redirect_to(nodes);
@@ -423,12 +443,13 @@ async fn shrink_under_load(nodes: &mut Vec<RunningNode>, count: usize, prefix: &
 #[test]
 fn cluster_resizes_under_load_and_departed_member_rejoins_with_new_id() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 5, 3);
+        let (machine_count, initial_members) = (5, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         grow_under_load(&cluster, &mut nodes, 5, "three-five").await;
         let ids =
             |nodes: &[RunningNode]| -> Vec<u64> { nodes.iter().map(RunningNode::id).collect() };
-        let all = ids(&nodes);
+        let original_ids = ids(&nodes);
         shrink_under_load(&mut nodes, 3, "five-three").await;
 
         // A node stays a member if too few voters would remain without it.
@@ -438,12 +459,12 @@ fn cluster_resizes_under_load_and_departed_member_rejoins_with_new_id() {
         assert!(nodes.iter().all(|server| server.node.members().len() == 3));
 
         let remaining_ids = ids(&nodes);
-        let departed_host = all
+        let departed_host = original_ids
             .iter()
             .position(|id| !remaining_ids.contains(id))
             .unwrap();
         let rejoined = cluster.start(departed_host).await;
-        assert!(!all.contains(&rejoined.id()));
+        assert!(!original_ids.contains(&rejoined.id()));
         assert!(rejoined.get("three-five/0").await.is_some());
         nodes.push(rejoined);
         stop_all(nodes).await;
@@ -454,7 +475,8 @@ fn cluster_resizes_under_load_and_departed_member_rejoins_with_new_id() {
 #[test]
 fn nodes_that_leave_together_transfer_the_leadership_once() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 5, 3);
+        let (machine_count, initial_members) = (5, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         grow_under_load(&cluster, &mut nodes, 5, "three-five").await;
         wait_until_converged(&nodes).await;
@@ -476,7 +498,9 @@ fn nodes_that_leave_together_transfer_the_leadership_once() {
 #[test]
 fn cluster_grows_from_one_to_five_and_back_under_load() {
     simulate(async |world| {
-        let cluster = cluster_with_reaping(world, 5, 1).with_flags("--min-voters=1");
+        let (machine_count, initial_members) = (5, 1);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members)
+            .with_flags("--min-voters=1");
         let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
 

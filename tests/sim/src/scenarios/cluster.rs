@@ -65,9 +65,10 @@ impl World {
     }
 
     pub(super) fn outcome(&self) -> Outcome {
+        let (trace_hash, _) = self.trace.hash_and_event_count();
         Outcome {
             seed: self.seed,
-            trace: self.trace.hash_and_event_count().0,
+            trace: trace_hash,
             simulated_ms: self.trace.now_ns() / 1_000_000,
             violations: self.verdict.violations(),
             ..Outcome::default()
@@ -78,7 +79,7 @@ impl World {
 /// Changes the environment of a node before each of its starts.
 type EnvOverride = Box<dyn Fn(&mut Env)>;
 
-/// The machines `n0`, `n1`, … and what their nodes start with.
+/// The machines `n0`, `n1`, …, with the flags and the environment for their nodes.
 pub(super) struct TestCluster {
     pub net: Arc<Net>,
     flags: Vec<String>,
@@ -90,7 +91,7 @@ pub(super) struct TestCluster {
 
 impl TestCluster {
     /// Machines with a static list of members. Those after the founders join the existing cluster.
-    pub(super) fn new(world: &World, count: usize, founders: usize) -> TestCluster {
+    pub(super) fn new(world: &World, machine_count: usize, founders: usize) -> TestCluster {
         let settings = ClusterSettings {
             first_host: 0,
             nodes: founders,
@@ -109,7 +110,7 @@ impl TestCluster {
             diagnoses: true,
         };
 
-        let machines = (0..count).map(|host| {
+        let machines = (0..machine_count).map(|host| {
             RefCell::new(Machine::new(
                 host,
                 world.net.clone(),
@@ -123,7 +124,10 @@ impl TestCluster {
 
         TestCluster {
             net: world.net.clone(),
-            flags: vec!["--initial-corrupt-check=false --corrupt-check-time=0".to_owned(); count],
+            flags: vec![
+                "--initial-corrupt-check=false --corrupt-check-time=0".to_owned();
+                machine_count
+            ],
             machines: machines.collect(),
             founders,
             override_env: Box::new(|_| {}),
@@ -132,10 +136,14 @@ impl TestCluster {
     }
 
     /// Machines that discover each other with `--join`.
-    pub(super) fn with_discovery(world: &World, count: usize, founders: usize) -> TestCluster {
-        let peers: Vec<String> = (0..count).map(Net::peer_url).collect();
+    pub(super) fn with_discovery(
+        world: &World,
+        machine_count: usize,
+        founders: usize,
+    ) -> TestCluster {
+        let peers: Vec<String> = (0..machine_count).map(Net::peer_url).collect();
         let join = peers.join(",").replace("http://", "");
-        TestCluster::new(world, count, founders)
+        TestCluster::new(world, machine_count, founders)
             .with_flags(&format!("--join={join} --bootstrap-expect={founders}"))
     }
 
@@ -163,8 +171,8 @@ impl TestCluster {
         self.machines[host].borrow_mut()
     }
 
-    /// Starts the founders, and waits until they know their leader and all have announced
-    /// themselves.
+    /// Starts the founders, and waits until they know their leader and all have published their
+    /// client URLs.
     pub(super) async fn bootstrap(&self) -> Vec<RunningNode> {
         let nodes = self.start_all(0..self.founders).await;
         wait_until("all founders have announced themselves", || {

@@ -19,6 +19,8 @@ const MEMBER_COUNT: usize = 3;
 /// The machines of the members, and a spare one.
 const MACHINE_COUNT: usize = MEMBER_COUNT + 1;
 const SPARE: Host = 3;
+/// The member that is killed in the tests of stale host names.
+const KILLED: Host = 2;
 const DUPLICATE_ERROR: &str = "a member must not run twice";
 
 /// Puts a copy of a member on the spare machine, whose flags name no other node.
@@ -43,7 +45,7 @@ fn a_copy_that_reaches_the_member_does_not_start() {
         let nodes = bootstrap_with_key(&cluster).await;
         let members = nodes[0].node.members();
 
-        for original in 0..3 {
+        for original in 0..MEMBER_COUNT {
             copy_to_spare(&mut cluster, original);
             let error = cluster.run_until_error(SPARE).await;
             assert!(error.contains(DUPLICATE_ERROR), "{error}");
@@ -62,7 +64,7 @@ fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
         let state = || (leader.node.members(), leader.node.status().term);
         let before = state();
 
-        for original in 0..3 {
+        for original in 0..MEMBER_COUNT {
             copy_to_spare(&mut cluster, original);
             cluster.cut(|from, to| from == SPARE || to == SPARE);
             let copy = cluster.start(SPARE).await;
@@ -85,8 +87,9 @@ fn a_copy_takes_over_from_a_member_that_has_stopped() {
     simulate(async |world| {
         let mut cluster = TestCluster::new(world, MACHINE_COUNT, MEMBER_COUNT);
         let mut nodes = bootstrap_with_key(&cluster).await;
-        nodes.remove(2).stop().await;
-        copy_to_spare(&mut cluster, 2);
+        let original = 2;
+        nodes.remove(original).stop().await;
+        copy_to_spare(&mut cluster, original);
 
         nodes.push(cluster.start(SPARE).await);
         cluster.wait_until_ready(SPARE).await;
@@ -101,12 +104,13 @@ fn all_members_swap_their_addresses() {
         let machine_count = MEMBER_COUNT;
         let cluster = TestCluster::with_discovery(world, machine_count, MEMBER_COUNT);
         stop_all(bootstrap_with_key(&cluster).await).await;
+        // Each machine gets the disks of the next one.
         let rotated = [1, 2, 0].map(|host| cluster.machine(host).copy_disks());
         for (host, disks) in rotated.into_iter().enumerate() {
             cluster.machine(host).restore_disks(disks);
         }
 
-        let nodes = cluster.start_all(0..3).await;
+        let nodes = cluster.start_all(0..MEMBER_COUNT).await;
         for server in &nodes {
             cluster.wait_until_ready(server.host()).await;
             assert_eq!(server.get("a").await.unwrap(), "1");
@@ -120,11 +124,12 @@ fn all_members_swap_their_addresses() {
 #[derive(Clone, Copy)]
 struct Routes {
     /// Raft's calls, which use open connections.
-    raft: [Host; 4],
-    /// Control calls, each of which looks up the host name again.
-    control: [Host; 4],
+    raft: [Host; MACHINE_COUNT],
+    /// Calls of the peers' `Control` service, each of which looks up the host name again.
+    control: [Host; MACHINE_COUNT],
 }
 
+/// Makes a node send each peer call to the machine that `routes` names at the time of the call.
 fn install_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
     let dial = env.dial.clone();
     env.dial = Arc::new(move |endpoint, connector| {
@@ -150,9 +155,8 @@ fn install_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
 }
 
 /// A new container gets the directory and the IP address of a killed one. After the leader has
-/// connected to it, the listed host name leads to `new_owner` instead.
-fn assert_member_moves_with_stale_host_name(new_owner: Host) {
-    const KILLED: Host = 2;
+/// connected to it, the host name in the membership resolves to `name_target` instead.
+fn assert_member_moves_with_stale_host_name(name_target: Host) {
     simulate(async |world| {
         let direct = [0, 1, KILLED, SPARE];
         let routes = Arc::new(Mutex::new(Routes {
@@ -171,13 +175,15 @@ fn assert_member_moves_with_stale_host_name(new_owner: Host) {
         // the member answers the leader before it can announce its new address.
         *routes.lock() = Routes {
             raft: [0, 1, SPARE, SPARE],
-            control: [KILLED; 4],
+            control: [KILLED; MACHINE_COUNT],
         };
         nodes.push(cluster.start(SPARE).await);
         nodes[0].put("a", "2").await;
         wait_until_converged(&nodes).await;
 
-        routes.lock().control = [0, 1, new_owner, SPARE];
+        // Control calls work again, except that the killed member's name leads to `name_target`.
+        // The member must still succeed in announcing its new address.
+        routes.lock().control = [0, 1, name_target, SPARE];
         cluster.wait_until_ready(SPARE).await;
         let members = nodes[wait_for_leader(&nodes).await].node.members();
         let moved = members
@@ -191,10 +197,11 @@ fn assert_member_moves_with_stale_host_name(new_owner: Host) {
 
 #[test]
 fn a_member_moves_although_its_host_name_leads_to_another_node() {
-    assert_member_moves_with_stale_host_name(0);
+    let running_member = 0;
+    assert_member_moves_with_stale_host_name(running_member);
 }
 
 #[test]
 fn a_member_moves_although_its_host_name_leads_to_a_stopped_machine() {
-    assert_member_moves_with_stale_host_name(2);
+    assert_member_moves_with_stale_host_name(KILLED);
 }

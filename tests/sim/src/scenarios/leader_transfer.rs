@@ -23,8 +23,11 @@ fn leader_that_accepts_no_connections_transfers_leadership() {
         let nodes = cluster.bootstrap().await;
         nodes[0].put("key", "value").await;
         let leader = wait_for_leader(&nodes).await;
+        // A firewall drops the connections that the followers open to the leader.
         for follower in [(leader + 1) % 3, (leader + 2) % 3] {
-            cluster.net.impair((follower, leader), LinkFault::Closed);
+            cluster
+                .net
+                .set_link_fault((follower, leader), LinkFault::Closed);
         }
 
         let follower = &nodes[(leader + 1) % 3];
@@ -32,8 +35,8 @@ fn leader_that_accepts_no_connections_transfers_leadership() {
         // follower notice the fault.
         let _ = follower.node.read_barrier(deadline()).await;
         wait_until("another member leads", || {
-            let except = Some(leader);
-            find_leader(&nodes, except).is_some()
+            let excluded = Some(leader);
+            find_leader(&nodes, excluded).is_some()
         })
         .await;
         assert_eq!(follower.get("key").await.unwrap(), "value");
@@ -46,16 +49,16 @@ fn leader_that_accepts_no_connections_transfers_leadership() {
 #[test]
 fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
     simulate(async |world| {
-        // Each node is recognized by the order in which it is started.
+        // `with_env` does not tell which host it configures, but the hosts start in order.
         let full_hosts = Arc::new(Mutex::new(BTreeSet::new()));
-        let shared = full_hosts.clone();
+        let full_hosts_for_env = full_hosts.clone();
         let start_count = std::cell::Cell::new(0_usize);
         let (machine_count, initial_voters) = (3, 3);
         let mut cluster = TestCluster::new(world, machine_count, initial_voters)
             .with_flags("--election-timeout=1000")
             .with_env(move |env| {
                 let host = start_count.replace(start_count.get() + 1);
-                let full_hosts = shared.clone();
+                let full_hosts = full_hosts_for_env.clone();
                 env.free_bytes = Arc::new(move |_| {
                     Ok(if full_hosts.lock().contains(&host) {
                         NEARLY_FULL_FREE_BYTES
@@ -75,6 +78,7 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
         sleep(Duration::from_secs(10)).await;
         assert_eq!(nodes[0].node.term(), term);
 
+        // As soon as one member has space, it takes over, and writes succeed again.
         let started_at = Instant::now();
         full_hosts.lock().remove(&2);
         wait_until("the member with space leads", || {
@@ -129,8 +133,9 @@ fn maintenance_responses_have_no_header_as_in_etcd() {
         let nodes = cluster.bootstrap().await;
         cluster.wait_until_ready(0).await;
 
-        let target = format!(r#"{{"targetID": "{}"}}"#, nodes[0].id()).leak();
-        for (path, body) in [("defragment", ""), ("transfer-leadership", &*target)] {
+        // `send` needs a static body, so the string is leaked.
+        let transfer_body = format!(r#"{{"targetID": "{}"}}"#, nodes[0].id()).leak();
+        for (path, body) in [("defragment", ""), ("transfer-leadership", &*transfer_body)] {
             let request = Request::post(format!("/v3/maintenance/{path}"));
             let response = cluster.send(0, request, body.as_bytes()).await;
             assert_eq!(read_body(response).await.trim_end(), "{}", "{path}");

@@ -11,7 +11,9 @@ use super::{
     POLL_INTERVAL, RunningNode, TestCluster, World, simulate, wait_for_leader, wait_until,
 };
 
-const TTL: Duration = Duration::from_secs(60);
+const TTL_S: i64 = 60;
+const TTL: Duration = Duration::from_secs(TTL_S.unsigned_abs());
+const LEASE_ID: i64 = 7;
 
 /// Three nodes. Their leases expire by a clock that only the script advances, so that remaining
 /// times are exact.
@@ -24,8 +26,8 @@ struct Fixture {
 impl Fixture {
     async fn start(world: &World) -> Fixture {
         let clock = Arc::new(Mutex::new(Duration::ZERO));
-        let shared = clock.clone();
-        let now = Arc::new(move || *shared.lock());
+        let clock_for_nodes = clock.clone();
+        let now = Arc::new(move || *clock_for_nodes.lock());
         let (machines, founders) = (3, 3);
         let cluster = TestCluster::new(world, machines, founders)
             .with_env(move |env| env.monotonic = now.clone());
@@ -45,7 +47,7 @@ impl Fixture {
         self.cluster.cut(|_from, _to| true);
     }
 
-    fn all_nodes(&self, condition: impl Fn(&RunningNode) -> bool) -> bool {
+    fn holds_on_all_nodes(&self, condition: impl Fn(&RunningNode) -> bool) -> bool {
         self.nodes.iter().all(condition)
     }
 
@@ -59,7 +61,7 @@ impl Fixture {
         let log_end =
             |server: &RunningNode| (server.node.term(), server.node.status().last_log_index);
         wait_until("the cluster has settled", || {
-            self.all_nodes(|server| {
+            self.holds_on_all_nodes(|server| {
                 server.node.members_are_upgraded() && log_end(server) == log_end(&self.nodes[0])
             })
         })
@@ -73,7 +75,7 @@ impl Fixture {
         self.nodes.remove(leader).kill().await;
         let leader = self.leader().await.id();
         wait_until("all nodes know the new leader", || {
-            self.all_nodes(|server| server.node.status().leader == Some(leader))
+            self.holds_on_all_nodes(|server| server.node.status().leader == Some(leader))
         })
         .await;
     }
@@ -113,27 +115,28 @@ fn new_leader_resets_lease_ttls_and_expires_leases_afterwards() {
     simulate(async |world| {
         let mut fixture = Fixture::start(world).await;
         let server = &fixture.nodes[0];
-        // Lease 7 lasts for `TTL`. Lease 8 lasts a second longer, to show that none expires early.
-        server.grant_lease(7, 60).await;
-        server.grant_lease(8, 61).await;
+        // A second lease lasts one second longer, to show that no lease expires early.
+        let longer_lease_id = LEASE_ID + 1;
+        server.grant_lease(LEASE_ID, TTL_S).await;
+        server.grant_lease(longer_lease_id, TTL_S + 1).await;
         server
             .execute(Command::Put(Put {
                 key: "a".into(),
-                lease: 7,
+                lease: LEASE_ID,
                 ..Put::default()
             }))
             .await;
         wait_until("all nodes have the key", || {
-            fixture.all_nodes(|server| server.node.store().keys() == 1)
+            fixture.holds_on_all_nodes(|server| server.node.store().keys() == 1)
         })
         .await;
 
         fixture.advance_clock(TTL / 2);
         fixture.kill_leader().await;
         wait_until("the lease has its full TTL again", || {
-            fixture.all_nodes(|server| {
+            fixture.holds_on_all_nodes(|server| {
                 server
-                    .stored_lease(7)
+                    .stored_lease(LEASE_ID)
                     .is_some_and(|(_, remaining)| remaining == TTL)
             })
         })
@@ -141,13 +144,13 @@ fn new_leader_resets_lease_ttls_and_expires_leases_afterwards() {
 
         fixture.advance_clock(TTL);
         wait_until("the lease has ended, and its key is deleted", || {
-            fixture.all_nodes(|server| {
-                server.stored_lease(7).is_none() && server.node.store().keys() == 0
+            fixture.holds_on_all_nodes(|server| {
+                server.stored_lease(LEASE_ID).is_none() && server.node.store().keys() == 0
             })
         })
         .await;
         assert!(
-            fixture.all_nodes(|server| server.stored_lease(8).is_some()),
+            fixture.holds_on_all_nodes(|server| server.stored_lease(longer_lease_id).is_some()),
             "the other lease ended a second early"
         );
     });
@@ -159,21 +162,25 @@ fn a_lease_survives_a_time_without_a_quorum() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
         let server = fixture.leader().await;
-        server.grant_lease(7, 2).await;
+        let short_ttl_s = 2;
+        server.grant_lease(LEASE_ID, short_ttl_s).await;
 
         fixture.cut_all_peer_links();
         wait_until("its TTL has elapsed", || {
-            // No faster than simulated time, in which the leader notices that it has no quorum.
+            // Advance the clock no faster than simulated time, so that the leader notices the loss
+            // of its quorum before the lease expires.
             fixture.advance_clock(POLL_INTERVAL);
             server
-                .stored_lease(7)
+                .stored_lease(LEASE_ID)
                 .is_some_and(|(_, remaining)| remaining.is_zero())
         })
         .await;
 
         fixture.cluster.heal();
         wait_until("it has its full TTL again", || {
-            let (lease, remaining) = server.stored_lease(7).expect("the lease is still there");
+            let (lease, remaining) = server
+                .stored_lease(LEASE_ID)
+                .expect("the lease is still there");
             remaining == Duration::from_secs(lease.ttl_s.unsigned_abs())
         })
         .await;
@@ -186,7 +193,7 @@ fn renewals_through_any_node_write_nothing() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
         for id in 1..=20 {
-            fixture.nodes[0].grant_lease(id, 60).await;
+            fixture.nodes[0].grant_lease(id, TTL_S).await;
         }
         let before = fixture.wait_until_settled().await;
 
@@ -195,11 +202,19 @@ fn renewals_through_any_node_write_nothing() {
             // The leases 0 and 21 do not exist, so their renewals return a TTL of 0.
             let renewals = (0..100).map(|n| server.renew_lease(n % 22));
             for (n, ttl_s) in join_all(renewals).await.into_iter().enumerate() {
-                assert_eq!(ttl_s, if (1..=20).contains(&(n % 22)) { 60 } else { 0 });
+                assert_eq!(
+                    ttl_s,
+                    if (1..=20).contains(&(n % 22)) {
+                        TTL_S
+                    } else {
+                        0
+                    }
+                );
             }
             fixture.advance_clock(TTL / 4);
             for server in &fixture.nodes {
-                assert_eq!(server.remaining_ttl(1).await, Some(TTL * 3 / 4));
+                let lease_id = 1;
+                assert_eq!(server.remaining_ttl(lease_id).await, Some(TTL * 3 / 4));
             }
         }
 
@@ -217,17 +232,17 @@ fn renewals_through_any_node_write_nothing() {
 fn renewed_lease_survives_leader_failure() {
     simulate(async |world| {
         let mut fixture = Fixture::start(world).await;
-        fixture.nodes[0].grant_lease(7, 60).await;
+        fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
         fixture.wait_until_settled().await;
 
         for _ in 0..3 {
             fixture.advance_clock(TTL / 2);
-            assert_eq!(fixture.nodes[0].renew_lease(7).await, 60);
+            assert_eq!(fixture.nodes[0].renew_lease(LEASE_ID).await, TTL_S);
         }
 
         fixture.kill_leader().await;
         for server in &fixture.nodes {
-            assert_eq!(server.remaining_ttl(7).await, Some(TTL));
+            assert_eq!(server.remaining_ttl(LEASE_ID).await, Some(TTL));
             assert!(
                 server.node.members_are_upgraded(),
                 "a dead member keeps its release"
@@ -240,21 +255,22 @@ fn renewed_lease_survives_leader_failure() {
 fn a_leader_without_a_quorum_renews_nothing() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
-        fixture.nodes[0].grant_lease(7, 60).await;
+        fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
         fixture.wait_until_settled().await;
         let leader = fixture.leader().await;
 
         fixture.cut_all_peer_links();
-        leader.node.renew_lease(7).await.unwrap_err();
+        leader.node.renew_lease(LEASE_ID).await.unwrap_err();
     });
 }
 
-/// An unknown member may run the previous release, which only knows what is in the log.
+/// A member that has never been contacted may run the previous release, which learns of renewals
+/// only from the log.
 #[test]
 fn renewals_go_through_the_log_while_a_member_is_unknown() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
-        fixture.nodes[0].grant_lease(7, 60).await;
+        fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
         let absent_host = 3;
         let is_learner = true;
         fixture.nodes[0]
@@ -264,8 +280,9 @@ fn renewals_go_through_the_log_while_a_member_is_unknown() {
 
         for server in &fixture.nodes {
             fixture.advance_clock(TTL / 4);
-            assert_eq!(server.renew_lease(7).await, 60);
-            assert_eq!(server.stored_lease(7).unwrap().1, TTL);
+            assert_eq!(server.renew_lease(LEASE_ID).await, TTL_S);
+            let (_, stored_remaining) = server.stored_lease(LEASE_ID).unwrap();
+            assert_eq!(stored_remaining, TTL);
         }
     });
 }

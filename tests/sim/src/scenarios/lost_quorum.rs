@@ -36,7 +36,11 @@ async fn start_cluster(world: &World) -> (TestCluster, Vec<RunningNode>) {
 
 /// Calls a method with the key or name `a` on the first node. Returns the error, which is empty
 /// after a success, and the time taken in tenths of a second.
-async fn call(cluster: &TestCluster, method: &str, headers: &[(&str, &str)]) -> (String, u128) {
+async fn timed_grpc_call(
+    cluster: &TestCluster,
+    method: &str,
+    headers: &[(&str, &str)],
+) -> (String, u128) {
     let method = Method::ALL
         .iter()
         .find(|candidate| candidate.name() == method)
@@ -64,7 +68,7 @@ async fn call(cluster: &TestCluster, method: &str, headers: &[(&str, &str)]) -> 
 }
 
 /// Watches a key on the first node.
-async fn watch(
+async fn open_watch(
     cluster: &TestCluster,
     key: &'static str,
     headers: &[(&'static str, &str)],
@@ -99,20 +103,20 @@ fn error_and_delay_without_leader_depend_on_client_kind() {
         isolate_first_node(&cluster).await;
 
         let no_leader = "etcdserver: no leader";
-        let try_another = "there is no connection available";
+        let no_connection = "there is no connection available";
         // The node holds a call until 100 ms before its deadline, and for at most 7 s: the request
         // timeout and two election timeouts. There are these exceptions:
         //
-        // - Quorate's client, which a call without headers also counts as, is refused at once. So
-        //   is a call that requires a leader.
-        // - A call that the Go client will repeat is held for a thirtieth of its time, and at least
-        //   for 1 s or a quarter of its time, whichever is less. It does not repeat `RangeStream`,
-        //   and 200 ms are too short for another attempt.
-        // - A call that a balancer will repeat is held for 1 s.
+        // - A call from Quorate's client, or one without headers, is refused at once. So is a call
+        //   that requires a leader.
+        // - A call that the Go client will retry is held for
+        //   max(timeout / 30, min(1 s, timeout / 4)). The client does not retry `RangeStream`, and
+        //   a timeout of 200 ms is too short for another attempt.
+        // - A call that a balancer will retry is held for 1 s.
         //
-        // The Go client repeats a `Range` after either error, but the other methods only after
-        // `try_another`.
-        for (method, headers, error, expected_tenths) in [
+        // The Go client retries a `Range` after either error, but the other methods only after
+        // `no_connection`. In `grpc-timeout`, `S` means seconds and `m` milliseconds.
+        for (method, headers, error, expected_tenths_of_s) in [
             ("Put", &[][..], no_leader, 0),
             ("Put", &[GRPC_CLIENT], no_leader, 70),
             (
@@ -125,13 +129,13 @@ fn error_and_delay_without_leader_depend_on_client_kind() {
             (
                 "Put",
                 &[GO_CLIENT, ("grpc-timeout", "4999m")],
-                try_another,
+                no_connection,
                 10,
             ),
             (
                 "Put",
                 &[GO_CLIENT, ("grpc-timeout", "2400m")],
-                try_another,
+                no_connection,
                 6,
             ),
             ("Put", &[GO_CLIENT, ("grpc-timeout", "200m")], no_leader, 1),
@@ -148,23 +152,28 @@ fn error_and_delay_without_leader_depend_on_client_kind() {
                 no_leader,
                 49,
             ),
-            ("Txn", &[GO_CLIENT, ("grpc-timeout", "5S")], try_another, 10),
+            (
+                "Txn",
+                &[GO_CLIENT, ("grpc-timeout", "5S")],
+                no_connection,
+                10,
+            ),
             (
                 "Authenticate",
                 &[GO_CLIENT, ("grpc-timeout", "5S")],
-                try_another,
+                no_connection,
                 10,
             ),
             (
                 "AuthStatus",
                 &[GO_CLIENT, ("grpc-timeout", "5S")],
-                try_another,
+                no_connection,
                 10,
             ),
             (
                 "MemberAdd",
                 &[GO_CLIENT, ("grpc-timeout", "5S")],
-                try_another,
+                no_connection,
                 10,
             ),
             ("MemberAdd", &[GRPC_CLIENT], no_leader, 70),
@@ -176,9 +185,9 @@ fn error_and_delay_without_leader_depend_on_client_kind() {
             ),
             ("Put", &[GRPC_CLIENT, ("quorate-client", "1")], no_leader, 0),
         ] {
-            let expected = (error.to_owned(), expected_tenths);
+            let expected = (error.to_owned(), expected_tenths_of_s);
             assert_eq!(
-                call(&cluster, method, headers).await,
+                timed_grpc_call(&cluster, method, headers).await,
                 expected,
                 "{method} {headers:?}"
             );
@@ -200,7 +209,7 @@ fn requests_that_wait_succeed_once_the_leader_is_back() {
             sleep(Duration::from_secs(3)).await;
             cluster.heal();
         };
-        let json = cluster.send(
+        let json_put = cluster.send(
             FIRST_NODE,
             Request::post("/v3/kv/put"),
             br#"{"key": "Yg=="}"#,
@@ -208,16 +217,19 @@ fn requests_that_wait_succeed_once_the_leader_is_back() {
         let renewal = Request::post("/v3/lease/keepalive");
         let renewal =
             async { read_body(cluster.send(FIRST_NODE, renewal, br#"{"ID": "7"}"#).await).await };
-        let (put, read, json, renewal, ()) = tokio::join!(
-            call(&cluster, "Put", &[GRPC_CLIENT]),
-            call(&cluster, "Range", &[GO_CLIENT]),
-            json,
+        let ((put_error, _), (read_error, _), json_put, renewal, ()) = tokio::join!(
+            timed_grpc_call(&cluster, "Put", &[GRPC_CLIENT]),
+            timed_grpc_call(&cluster, "Range", &[GO_CLIENT]),
+            json_put,
             renewal,
             heal
         );
 
         assert!(renewal.starts_with(r#"{"result":"#), "{renewal}");
-        assert_eq!((&*put.0, &*read.0, json.status().as_u16()), ("", "", 200));
+        assert_eq!(
+            (&*put_error, &*read_error, json_put.status().as_u16()),
+            ("", "", 200)
+        );
         stop_all(nodes).await;
     });
 }
@@ -227,17 +239,17 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
     simulate(async |world| {
         let (cluster, mut nodes) = start_cluster(world).await;
         isolate_first_node(&cluster).await;
-        nodes.remove(0).kill().await;
+        nodes.remove(FIRST_NODE).kill().await;
         nodes.push(cluster.start(FIRST_NODE).await);
         sleep(Duration::from_secs(5)).await;
 
-        // An attempt of the Go client is held for a thirtieth of its time, and at least for 1 s.
-        for (timeout, expected_tenths) in [("5S", 10), ("54500m", 18)] {
-            let (error, actual_tenths) =
-                call(&cluster, "Put", &[GO_CLIENT, ("grpc-timeout", timeout)]).await;
+        // A call of the Go client is held for a thirtieth of its timeout, and at least for 1 s.
+        for (timeout, expected_tenths_of_s) in [("5S", 10), ("54500m", 18)] {
+            let (error, actual_tenths_of_s) =
+                timed_grpc_call(&cluster, "Put", &[GO_CLIENT, ("grpc-timeout", timeout)]).await;
             assert_eq!(
-                (&*error, actual_tenths),
-                ("there is no connection available", expected_tenths)
+                (&*error, actual_tenths_of_s),
+                ("there is no connection available", expected_tenths_of_s)
             );
         }
 
@@ -245,13 +257,17 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
             sleep(Duration::from_secs(20)).await;
             cluster.heal();
         };
-        let json = cluster.send(
+        let json_put = cluster.send(
             FIRST_NODE,
             Request::post("/v3/kv/put"),
             br#"{"key": "Yg=="}"#,
         );
-        let (put, json, ()) = tokio::join!(call(&cluster, "Put", &[GRPC_CLIENT]), json, heal);
-        assert_eq!((&*put.0, json.status().as_u16()), ("", 200));
+        let ((put_error, _), json_put, ()) = tokio::join!(
+            timed_grpc_call(&cluster, "Put", &[GRPC_CLIENT]),
+            json_put,
+            heal
+        );
+        assert_eq!((&*put_error, json_put.status().as_u16()), ("", 200));
         stop_all(nodes).await;
     });
 }
@@ -260,7 +276,7 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
 fn a_watch_that_requires_no_leader_outlasts_the_outage() {
     simulate(async |world| {
         let (cluster, nodes) = start_cluster(world).await;
-        let mut responses = watch(&cluster, "key", &[]).await;
+        let mut responses = open_watch(&cluster, "key", &[]).await;
 
         cluster.cut(|_from, _to| true);
         sleep(Duration::from_secs(30)).await;
@@ -276,7 +292,7 @@ fn a_watch_that_requires_no_leader_outlasts_the_outage() {
 fn watch_that_requires_a_leader_ends_after_the_same_delay_as_in_etcd() {
     simulate(async |world| {
         let (cluster, nodes) = start_cluster(world).await;
-        let mut responses = watch(&cluster, "key", &[GO_CLIENT, ("hasleader", "true")]).await;
+        let mut responses = open_watch(&cluster, "key", &[GO_CLIENT, ("hasleader", "true")]).await;
 
         let started_at = Instant::now();
         cluster.cut(|_from, _to| true);
@@ -285,6 +301,7 @@ fn watch_that_requires_a_leader_ends_after_the_same_delay_as_in_etcd() {
             .await
             .is_ok_and(|response| response.is_some())
         {}
+        // The watch ends after about five election timeouts.
         let elapsed_ms = started_at.elapsed().as_millis();
         assert!((4_400..5_600).contains(&elapsed_ms), "{elapsed_ms} ms");
 

@@ -24,8 +24,8 @@ impl RunningNode {
             .find(|member| member.id == id)
     }
 
-    /// Waits for this number of voters in Raft. The member list for clients also shows members as
-    /// voters that are still catching up.
+    /// Waits for this number of voters in Raft. The member list for clients is not enough, because
+    /// it shows a member that is still catching up as a voter.
     async fn wait_for_voters(&self, count: usize) {
         wait_until("the expected number of voters", || {
             self.node.voters() == count
@@ -62,7 +62,9 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
         nodes[0].put("a", "1").await;
         let follower = nodes.iter().find(|server| !server.is_leader()).unwrap();
 
-        let added = follower.add_member(3, AS_VOTER).await.unwrap();
+        // Adding a member reserves an ID for its address.
+        let new_host = 3;
+        let added = follower.add_member(new_host, AS_VOTER).await.unwrap();
         let member = added
             .members
             .iter()
@@ -71,19 +73,20 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
         assert_eq!((member.name.as_str(), member.is_learner), ("", false));
         // The new member has no vote yet, so the quorum has not changed and nothing waits for it.
         assert_eq!(follower.node.voters(), 3);
-        let duplicate_error = follower.add_member(3, AS_VOTER).await.unwrap_err();
+        let duplicate_error = follower.add_member(new_host, AS_VOTER).await.unwrap_err();
         assert_eq!(
             duplicate_error,
             ChangeError::Refused(Refusal::PeerUrlsExist)
         );
 
-        nodes.push(cluster.start(3).await);
+        // The node starts with that ID, catches up, and gets its vote.
+        nodes.push(cluster.start(new_host).await);
         assert_eq!(nodes[3].id(), added.id);
         nodes[3].wait_for_voters(4).await;
         assert_eq!(nodes[3].get("a").await.unwrap(), "1");
 
         nodes.pop().unwrap().stop().await;
-        nodes.push(cluster.start(3).await);
+        nodes.push(cluster.start(new_host).await);
         assert_eq!(
             nodes[3].id(),
             added.id,
@@ -94,6 +97,7 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
         })
         .await;
 
+        // Remove the leader through another member.
         let leader = wait_for_leader(&nodes).await;
         let id = nodes[leader].id();
         let coordinator = (leader + 1) % 4;
@@ -125,8 +129,8 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
     });
 }
 
-/// The learner lacks a single entry, and has responded a moment ago. With its vote, nothing could
-/// be committed any more.
+/// The stopped learner lacks only one entry, and has responded a moment ago. If it were promoted,
+/// the quorum would need it, and nothing could be committed.
 #[test]
 fn a_learner_that_is_behind_is_not_promoted() {
     simulate(async |world| {
@@ -167,7 +171,8 @@ fn wiped_member_is_removed_and_rejoins_with_new_id() {
         lost.stop().await;
         cluster.machine(2).wipe();
 
-        // The lost member still counts as alive for a short time.
+        // Wait until the lost member no longer counts as alive. From then on, adding a voter or
+        // removing a healthy one is refused, because it would endanger the quorum.
         nodes[0]
             .wait_for_report("a silent member", find_silent_member)
             .await;
@@ -181,6 +186,7 @@ fn wiped_member_is_removed_and_rejoins_with_new_id() {
             unhealthy
         );
 
+        // The lost member can be removed, and its node is then refused.
         nodes[1]
             .change_members(Change::Remove { id: lost_id })
             .await
@@ -191,6 +197,7 @@ fn wiped_member_is_removed_and_rejoins_with_new_id() {
             "{rejection}"
         );
 
+        // Once it is added again, the node joins with a new ID.
         cluster.machine(2).wipe();
         let added = nodes[0].add_member(2, AS_VOTER).await.unwrap();
         assert_ne!(added.id, lost_id);

@@ -11,9 +11,11 @@ use super::{
 };
 use crate::net::Net;
 
-const NODES: usize = 5;
-/// How many milliseconds after the request the leader is cut off. A message or a sync takes one or
-/// two, so with the largest numbers the change is already complete.
+const NODE_COUNT: usize = 5;
+/// A machine on which no node ever starts.
+const UNUSED_HOST: usize = NODE_COUNT;
+/// How many milliseconds after the request the leader is cut off. A message or a sync takes 1 or
+/// 2 ms, so with the largest numbers the change is already complete.
 const CUT_AFTER_MS: [u64; 8] = [0, 1, 2, 3, 4, 6, 10, 30];
 
 /// Adds a member that never starts, or removes it again: these changes do not depend on another
@@ -24,7 +26,7 @@ fn next_change(leader: &RunningNode) -> Change {
     match members.iter().find(|member| member.name.is_empty()) {
         Some(member) => Change::Remove { id: member.id },
         None => Change::Add {
-            peer_urls: vec![Net::peer_url(NODES)],
+            peer_urls: vec![Net::peer_url(UNUSED_HOST)],
             is_learner: true,
         },
     }
@@ -67,21 +69,21 @@ async fn interrupt_change(
 #[test]
 fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
     simulate(async |world| {
-        let (machines, founders) = (NODES + 1, NODES);
+        let (machines, founders) = (NODE_COUNT + 1, NODE_COUNT);
         // `--reap-after=0` keeps the leader from removing members that do not respond.
         let cluster =
             TestCluster::with_discovery(world, machines, founders).with_flags("--reap-after=0");
         let nodes = cluster.bootstrap().await;
         nodes[0].put("a", "first").await;
 
-        let mut in_progress = 0;
+        let mut in_progress_count = 0;
         for cut_after_ms in CUT_AFTER_MS {
             let InterruptedChange {
                 was_in_progress,
                 outcome,
             } = interrupt_change(&cluster, &nodes, cut_after_ms).await;
             if was_in_progress {
-                in_progress += 1;
+                in_progress_count += 1;
             }
             println!(
                 "cut after {cut_after_ms} ms: {:?}",
@@ -93,9 +95,9 @@ fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
             wait_until_converged(&nodes).await;
             wait_until("one membership", || {
                 let first = nodes[0].node.members();
-                nodes
-                    .iter()
-                    .all(|server| server.node.members() == first && server.node.voters() == NODES)
+                nodes.iter().all(|server| {
+                    server.node.members() == first && server.node.voters() == NODE_COUNT
+                })
             })
             .await;
             if let Ok(changed) = outcome {
@@ -112,8 +114,8 @@ fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
         }
 
         assert!(
-            (1..CUT_AFTER_MS.len()).contains(&in_progress),
-            "{in_progress} changes were in progress: the cuts must fall both during and after a change"
+            (1..CUT_AFTER_MS.len()).contains(&in_progress_count),
+            "{in_progress_count} changes were in progress: the cuts must fall both during and after a change"
         );
         stop_all(nodes).await;
     });

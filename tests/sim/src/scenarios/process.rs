@@ -1,4 +1,4 @@
-//! Runs each scenario in a process of its own, because the seed and the static variables of
+//! Runs each scenario in its own process, because the seed and the static variables of
 //! libraries are global.
 //!
 //! A scenario is a test whose script controls simulated machines in a `World`. Its trace is the log
@@ -17,12 +17,13 @@ use crate::{cli::run_in_simulation, trace::SimulatedTime};
 const CHILD_ENV_VAR: &str = "SCENARIO_CHILD";
 /// Ends a script that waits without a deadline, in simulated time.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The stack of a main thread, on which all other simulated runs execute.
+/// Gives the test's thread as much stack as a main thread, on which other simulated runs execute.
 const STACK_BYTES: usize = 8 << 20;
 /// Precedes the hash of the trace in the output of a scenario.
 const TRACE_LABEL: &str = "trace: ";
 
-/// Runs a script in simulated time. The test fails if the script or any task of a node panics.
+/// Runs a script in simulated time. The test starts itself again in a child process, and the script
+/// runs there. The test fails if the script or any task of a node panics.
 pub(super) fn simulate(script: impl AsyncFnOnce(&World)) {
     if env::var_os(CHILD_ENV_VAR).is_some() {
         run_script(script);

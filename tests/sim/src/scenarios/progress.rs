@@ -1,8 +1,8 @@
-//! Members that hear the leader but store nothing: what their clients get, and what the leader says
-//! about them.
+//! Members that are in contact with the leader but store no entries: what their clients get, and
+//! what the leader reports about them.
 //!
-//! Methods of `TestCluster` take a node's index as their first argument. Node 2 is the one that
-//! falls behind. The `AutopilotReport` is the leader's view of the members' health.
+//! Methods of `TestCluster` take a node's host number as their first argument. The
+//! `AutopilotReport` is the leader's view of the members' health.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,9 +21,12 @@ use super::{
     POLL_INTERVAL, RunningNode, STEP_TIMEOUT, TestCluster, World, cluster::read_body, simulate,
     stop_all, wait_until,
 };
-use crate::net::Net;
+use crate::net::{Host, Net};
 
-/// Which new calls to the third node are held back.
+/// The node that falls behind, `n2`.
+const LAGGING_NODE: Host = 2;
+
+/// Which new calls to the lagging node are held back.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BlockedCalls {
     Nothing,
@@ -31,10 +34,23 @@ enum BlockedCalls {
     All,
 }
 
-/// Connects to peers with `dial`, and holds back calls to the third node.
+impl BlockedCalls {
+    fn allows(self, is_heartbeat: bool) -> bool {
+        match self {
+            BlockedCalls::Nothing => true,
+            BlockedCalls::AllButHeartbeats => is_heartbeat,
+            BlockedCalls::All => false,
+        }
+    }
+}
+
+/// Connects to peers with `dial`, and holds back calls to the lagging node.
 fn blocking_dial(dial: Dial, blocked: watch::Receiver<BlockedCalls>) -> Dial {
     Arc::new(move |endpoint, connector| {
-        let is_target = endpoint.uri().to_string().starts_with(&Net::peer_url(2));
+        let is_target = endpoint
+            .uri()
+            .to_string()
+            .starts_with(&Net::peer_url(LAGGING_NODE));
         let blocked = blocked.clone();
         let transport = dial(endpoint, connector);
         BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
@@ -42,13 +58,9 @@ fn blocking_dial(dial: Dial, blocked: watch::Receiver<BlockedCalls>) -> Dial {
             let mut blocked = blocked.clone();
             let is_heartbeat = request.headers().contains_key("quorate-heartbeats");
             async move {
-                // The sender is only gone at the end of the test.
+                // Waiting fails only when the sender is dropped, at the end of the test.
                 let _ = blocked
-                    .wait_for(move |calls| {
-                        !is_target
-                            || *calls == BlockedCalls::Nothing
-                            || (is_heartbeat && *calls == BlockedCalls::AllButHeartbeats)
-                    })
+                    .wait_for(move |calls| !is_target || calls.allows(is_heartbeat))
                     .await;
                 transport.oneshot(request).await
             }
@@ -56,7 +68,7 @@ fn blocking_dial(dial: Dial, blocked: watch::Receiver<BlockedCalls>) -> Dial {
     })
 }
 
-/// Three nodes, of which the last does not lead, and a spare machine.
+/// Three nodes and a spare machine. The lagging node is not the leader.
 struct Fixture {
     cluster: TestCluster,
     nodes: Vec<RunningNode>,
@@ -75,7 +87,7 @@ impl Fixture {
         for host in 0..3 {
             cluster.wait_until_ready(host).await;
         }
-        nodes[2].transfer_leadership(&nodes[0]).await;
+        nodes[LAGGING_NODE].transfer_leadership(&nodes[0]).await;
 
         Fixture {
             cluster,
@@ -84,7 +96,7 @@ impl Fixture {
         }
     }
 
-    /// Waits until the last node has this health, and returns the report.
+    /// Waits until the lagging node has this health, and returns the report.
     async fn wait_for_health(&self, expected: MemberHealth) -> AutopilotReport {
         let report = self
             .cluster
@@ -99,8 +111,8 @@ impl Fixture {
         serde_json::from_str(&report).unwrap()
     }
 
-    /// Puts the key `a` on the last node over gRPC, with exactly these headers. Returns the headers
-    /// of the response.
+    /// Puts the key `a` on the lagging node over gRPC, with exactly these headers. Returns the
+    /// headers of the response.
     async fn put(&self, headers: &[(&str, &str)]) -> HeaderMap {
         let mut request =
             Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
@@ -111,19 +123,19 @@ impl Fixture {
         // The body is a gRPC frame with a `PutRequest` that has only the key.
         let response = self
             .cluster
-            .send(2, request, b"\0\0\0\0\x03\x0a\x01a")
+            .send(LAGGING_NODE, request, b"\0\0\0\0\x03\x0a\x01a")
             .await;
         response.headers().clone()
     }
 
-    /// Watches the key `a` on the last node, as a browser does.
+    /// Watches the key `a` on the lagging node, as a browser does.
     async fn watch(&self) -> Response<Body> {
         let request = Request::get("/v1/kv/a?watch").header("accept", "text/event-stream");
-        self.cluster.send(2, request, b"").await
+        self.cluster.send(LAGGING_NODE, request, b"").await
     }
 
     async fn stop(self) {
-        self.cluster.machine(2).set_log_full(false);
+        self.cluster.machine(LAGGING_NODE).set_log_full(false);
         stop_all(self.nodes).await;
     }
 }
@@ -154,10 +166,13 @@ async fn assert_rejects_clients(fixture: &Fixture) {
         assert_eq!(actual_reason.map(|reason| reason.to_str().unwrap()), reason);
     }
 
-    let rest = fixture.cluster.send(2, Request::put("/v1/kv/a"), b"").await;
-    let rest: Value = serde_json::from_str(&read_body(rest).await).unwrap();
+    let rest_response = fixture
+        .cluster
+        .send(LAGGING_NODE, Request::put("/v1/kv/a"), b"")
+        .await;
+    let rest_response: Value = serde_json::from_str(&read_body(rest_response).await).unwrap();
     assert_eq!(
-        (&rest["error"], &rest["outcome"]),
+        (&rest_response["error"], &rest_response["outcome"]),
         (&"catching_up".into(), &"not executed".into())
     );
     assert_eq!(fixture.nodes[0].get("a").await, None);
@@ -169,7 +184,7 @@ async fn assert_rejects_clients(fixture: &Fixture) {
 
 async fn assert_serves_status_endpoints(cluster: &TestCluster) {
     let status = cluster
-        .send(2, Request::post("/v3/maintenance/status"), b"")
+        .send(LAGGING_NODE, Request::post("/v3/maintenance/status"), b"")
         .await;
     assert_eq!(status.status(), StatusCode::OK);
 
@@ -181,7 +196,7 @@ async fn assert_serves_status_endpoints(cluster: &TestCluster) {
         ("/console/", 200),
         ("/readyz", 503),
     ] {
-        let response = cluster.send(2, Request::get(path), b"").await;
+        let response = cluster.send(LAGGING_NODE, Request::get(path), b"").await;
         assert_eq!(response.status(), expected, "{path}");
     }
 }
@@ -193,17 +208,20 @@ fn catching_up_node_rejects_clients_but_serves_status_endpoints() {
         fixture.blocked.send_replace(BlockedCalls::All);
         fixture.nodes.pop().unwrap().stop().await;
         fixture.nodes[0].put("missed", "1").await;
-        fixture.nodes.push(fixture.cluster.start(2).await);
+        fixture
+            .nodes
+            .push(fixture.cluster.start(LAGGING_NODE).await);
 
         // Without a leader, the node lists the members that it remembers.
-        let mut client = ClusterClient::new(fixture.cluster.client(2));
+        let mut client = ClusterClient::new(fixture.cluster.client(LAGGING_NODE));
         let listed = client.member_list(MemberListRequest::default()).await;
         assert_eq!(listed.unwrap().into_inner().members.len(), 3);
 
+        // With heartbeats, the node knows its leader but cannot catch up.
         fixture.blocked.send_replace(BlockedCalls::AllButHeartbeats);
         fixture
             .cluster
-            .wait_for_body(2, "/readyz/leader", |text| text == "ok\n")
+            .wait_for_body(LAGGING_NODE, "/readyz/leader", |text| text == "ok\n")
             .await;
         assert_rejects_clients(&fixture).await;
         assert_serves_status_endpoints(&fixture.cluster).await;
@@ -211,7 +229,7 @@ fn catching_up_node_rejects_clients_but_serves_status_endpoints() {
         fixture.blocked.send_replace(BlockedCalls::Nothing);
         fixture
             .cluster
-            .wait_for_body(2, "/readyz", |text| text == "ok\n")
+            .wait_for_body(LAGGING_NODE, "/readyz", |text| text == "ok\n")
             .await;
         // Only an error has its status in the headers. A success has it in the trailers.
         assert_eq!(fixture.put(&GO_CLIENT).await.get("grpc-status"), None);
@@ -232,7 +250,7 @@ fn stalled_voter_lowers_failure_tolerance_and_is_replaced() {
             1
         );
 
-        fixture.cluster.machine(2).set_log_full(true);
+        fixture.cluster.machine(LAGGING_NODE).set_log_full(true);
         fixture.nodes[0].put("a", "1").await;
         let report = fixture.wait_for_health(MemberHealth::Stalled).await;
         assert_eq!((report.healthy, report.failure_tolerance), (false, 0));
@@ -246,7 +264,7 @@ fn stalled_voter_lowers_failure_tolerance_and_is_replaced() {
             status.contains("n2 is not ready: the disk has been full"),
             "{status}"
         );
-        // The full disk explains the stall, so that gets no finding of its own.
+        // The full disk explains the stall, so the stall is not reported separately.
         assert!(!status.contains("member-stalled"), "{status}");
 
         fixture.nodes.push(fixture.cluster.start(3).await);
@@ -269,15 +287,15 @@ fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
         let grant = Request::post("/v3/lease/grant");
         let granted = fixture
             .cluster
-            .send(2, grant, br#"{"ID": 7, "TTL": 600}"#)
+            .send(LAGGING_NODE, grant, br#"{"ID": 7, "TTL": 600}"#)
             .await;
         assert_eq!(granted.status(), StatusCode::OK);
         let events = fixture.watch().await;
 
-        fixture.cluster.machine(2).set_log_full(true);
+        fixture.cluster.machine(LAGGING_NODE).set_log_full(true);
         // A follower applies committed entries from memory, until too many requests of the leader
         // are unanswered.
-        let write = async {
+        let keep_writing = async {
             loop {
                 fixture.nodes[0].put("other", "1").await;
                 sleep(POLL_INTERVAL * 5).await;
@@ -285,10 +303,15 @@ fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
         };
         tokio::select! {
             ended = timeout(STEP_TIMEOUT, read_body(events)) => ended.expect("the watch ends"),
-            never = write => never,
+            never = keep_writing => never,
         };
-        assert_eq!(fixture.nodes[2].node.renew_lease(7).await, Ok(600));
+        // The stalled member still renews the lease that was granted above.
+        assert_eq!(
+            fixture.nodes[LAGGING_NODE].node.renew_lease(7).await,
+            Ok(600)
+        );
 
+        // A new watch is rejected with a comment in the event stream, so that a browser retries.
         let rejected = fixture.watch().await;
         assert_eq!(rejected.status(), StatusCode::OK);
         let event = read_body(rejected).await;
@@ -303,39 +326,41 @@ fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
 fn a_stalled_member_sends_progress_only_to_the_watches_that_it_has_served() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
-        let create = br#"{"create_request": {"key": "YQ=="}}"#;
-        let served = fixture
+        let create_request = br#"{"create_request": {"key": "YQ=="}}"#;
+        let established_watch = fixture
             .cluster
-            .send(2, resumable_watch_request(), create)
+            .send(LAGGING_NODE, resumable_watch_request(), create_request)
             .await;
 
-        fixture.cluster.machine(2).set_log_full(true);
-        let write = async {
+        fixture.cluster.machine(LAGGING_NODE).set_log_full(true);
+        let keep_writing = async {
             loop {
                 fixture.nodes[0].put("other", "1").await;
                 sleep(POLL_INTERVAL * 5).await;
             }
         };
         let responses = tokio::select! {
-            ended = timeout(STEP_TIMEOUT, read_body(served)) => ended.expect("the watch ends"),
-            never = write => never,
+            ended = timeout(STEP_TIMEOUT, read_body(established_watch)) => ended.expect("the watch ends"),
+            never = keep_writing => never,
         };
-        assert_eq!(count_progress(&responses), 1, "{responses}");
+        // The watch that was open before the stall gets a progress notification before it ends.
+        assert_eq!(count_progress_notifications(&responses), 1, "{responses}");
 
-        // A stream can end before it has read its request, so one attempt would prove little.
+        // A watch that is opened during the stall gets none. Its stream can end before the node has
+        // read the request, so one attempt would prove little.
         for _ in 0..10 {
             let reopened = fixture
                 .cluster
-                .send(2, resumable_watch_request(), create)
+                .send(LAGGING_NODE, resumable_watch_request(), create_request)
                 .await;
             let responses = read_body(reopened).await;
-            assert_eq!(count_progress(&responses), 0, "{responses}");
+            assert_eq!(count_progress_notifications(&responses), 0, "{responses}");
         }
         fixture.stop().await;
     });
 }
 
-/// A watch of a client that resumes it after an error.
+/// A request for a watch from Quorate's client, which resumes watches after an error.
 fn resumable_watch_request() -> http::request::Builder {
     Request::post("/v3/watch").header("quorate-client", "test")
 }
@@ -344,18 +369,18 @@ fn resumable_watch_request() -> http::request::Builder {
 fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
-        let create = br#"{"create_request": {"key": "YQ=="}}"#;
-        let resuming = fixture
+        let create_request = br#"{"create_request": {"key": "YQ=="}}"#;
+        let resumable_watch = fixture
             .cluster
-            .send(2, resumable_watch_request(), create)
+            .send(LAGGING_NODE, resumable_watch_request(), create_request)
             .await;
-        let held = fixture
+        let non_resumable_watch = fixture
             .cluster
-            .send(2, Request::post("/v3/watch"), create)
+            .send(LAGGING_NODE, Request::post("/v3/watch"), create_request)
             .await;
 
-        fixture.cluster.machine(2).set_log_full(true);
-        let write = async {
+        fixture.cluster.machine(LAGGING_NODE).set_log_full(true);
+        let keep_writing = async {
             // The log stalls only once it has used the space that it has already allocated.
             for _ in 0..100 {
                 fixture.nodes[0].put("other", "1").await;
@@ -366,17 +391,17 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        // After about a minute, a snapshot lets the member catch up, which restarts the time for
-        // which it keeps such a watch open.
+        // The resumable watch must end, and the other must stay open. It is observed for only 50 s,
+        // because after about a minute a snapshot lets the member catch up.
         let observe = async {
-            timeout(STEP_TIMEOUT, read_body(resuming))
+            timeout(STEP_TIMEOUT, read_body(resumable_watch))
                 .await
                 .expect("this watch ends");
-            timeout(Duration::from_secs(50), read_body(held)).await
+            timeout(Duration::from_secs(50), read_body(non_resumable_watch)).await
         };
         let ended = tokio::select! {
             ended = observe => ended,
-            never = write => never,
+            never = keep_writing => never,
         };
 
         assert!(ended.is_err(), "{ended:?}");
@@ -384,8 +409,8 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
     });
 }
 
-/// The progress notifications among the gateway's responses to an idle watch.
-fn count_progress(responses: &str) -> usize {
+/// The number of progress notifications among the gateway's responses to an idle watch.
+fn count_progress_notifications(responses: &str) -> usize {
     responses
         .lines()
         .filter(|line| line.contains("\"result\"") && !line.contains("\"created\""))

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Longer than a starting node waits for entries that are not known to be committed.
-const PAST_GRACE_PERIOD: Duration = Duration::from_secs(6);
+const LONGER_THAN_STARTUP_WAIT: Duration = Duration::from_secs(6);
 
 /// More than the 64 terms of a short log summary, with which members compare their logs.
 const MANY_TERMS: usize = 70;
@@ -49,17 +49,18 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
         })
         .await;
 
-        // A restart makes the learner forget how far it has seen the voters get. Otherwise they
-        // would refuse to start.
+        // Roll the voters back. The learner is restarted, so that it forgets how far their logs had
+        // reached. Otherwise they would learn of the rollback and refuse to start.
         learner.stop().await;
         stop_all(nodes).await;
         for (host, copy) in copies.into_iter().enumerate() {
             cluster.machine(host).restore_disks(copy);
         }
 
+        // While the learner runs, the voters withhold their votes, and the status says why.
         let learner = cluster.start(3).await;
         nodes = cluster.start_all(0..3).await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         let ignored_node = None;
         assert_eq!(find_leader(&nodes, ignored_node), None);
         let status = cluster
@@ -71,6 +72,7 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
         );
         assert_eq!(learner.node.store().revision(), 3);
 
+        // Without the learner, they elect a leader and lose the later write.
         learner.stop().await;
         wait_for_leader(&nodes).await;
         assert_eq!(nodes[0].get("before").await.unwrap(), "the copy");
@@ -98,14 +100,16 @@ fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
         stop_all(nodes).await;
         cluster.machine(0).wipe();
 
+        // The wiped founder commits a write alone, and fails once the other two have started.
         let founder = cluster.start(0).await;
         founder.put("a", "2").await;
         nodes = cluster.start_all(1..3).await;
         assert!(founder.node.failed().await.contains("has forked"));
         founder.stop().await;
 
+        // After a restart, it keeps its data but does not lead, and both sides report the fork.
         let founder = cluster.start(0).await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         assert!(!founder.is_leader());
         assert_eq!(founder.node.store().revision(), 2);
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
@@ -126,14 +130,16 @@ fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
                 .await;
         }
 
-        // The founder cannot tell whether the others were given up, or serve behind a partition.
+        // The founder must not lead while the others are down, because it cannot tell whether they
+        // are gone or still serve behind a partition.
         stop_all(nodes).await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         assert!(!founder.is_leader());
         founder.kill().await;
 
+        // It must remember the fork after a crash, too.
         let founder = cluster.start(0).await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         assert!(!founder.is_leader());
         cluster
             .wait_for_body(0, "/v1/cluster", |status| {
@@ -148,15 +154,15 @@ fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
             .change_members(Change::Remove { id: founder.id() })
             .await
             .unwrap();
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         assert!(!founder.is_leader());
         nodes.push(founder);
         stop_all(nodes).await;
     });
 }
 
-/// The others have caught up long ago, so only the refusal of their heartbeats makes them ask for
-/// the founder's log.
+/// The others have caught up long ago, so they ask for the founder's log only because it rejects
+/// their heartbeats.
 #[test]
 fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
     simulate(async |world| {
@@ -176,7 +182,7 @@ fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
         cluster.cut(|from, to| from == 0 || to == 0);
         let founder = cluster.start(0).await;
         founder.put("a", "2").await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
 
         cluster.heal();
         assert!(founder.node.failed().await.contains("has forked"));
@@ -186,8 +192,8 @@ fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
     });
 }
 
-/// The store of the second member lists only two voters, itself and the founder. Counted among
-/// those, it would have no quorum without the wiped founder.
+/// The store of the second member lists only two voters, itself and the founder. If it
+/// counted only those, it would seem to have no quorum without the wiped founder.
 #[test]
 fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
@@ -203,6 +209,7 @@ fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority()
 
         let second = cluster.start(1).await;
         cluster.wait_until_ready(1).await;
+        // The promotion of the third member reaches the second one's log, but not its store.
         cluster.machine(1).set_store_stalled(true);
         founder.add_member(2, AS_VOTER).await.unwrap();
         let third = cluster.start(2).await;
@@ -269,6 +276,7 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
                 .await,
         )
         .await;
+        // The report has the lineage twice, and both values must be the same number.
         let values = evidence.split(r#""lineage":"#).skip(1);
         let lineages: Vec<Option<u64>> = values
             .map(|rest| rest.split([',', '}']).next()?.parse().ok())
@@ -279,12 +287,14 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
     });
 }
 
-/// Lets two nodes begin more terms than a short log summary holds.
+/// Transfers the leadership back and forth between two nodes, for more terms than a short log
+/// summary holds.
 async fn advance_many_terms(nodes: &[RunningNode]) {
     for _ in 0..MANY_TERMS {
         let leader = wait_for_leader(nodes).await;
         nodes[leader].put("term", "next").await;
-        nodes[leader].transfer_leadership(&nodes[1 - leader]).await;
+        let other = 1 - leader;
+        nodes[leader].transfer_leadership(&nodes[other]).await;
     }
 }
 
@@ -302,6 +312,7 @@ fn a_fork_is_found_after_many_terms_and_a_restart() {
         wait_until_converged(&nodes).await;
         stop_all(nodes).await;
 
+        // Nodes 0 and 1 are rolled back to before that write, and continue without node 2.
         for (host, copy) in copies.into_iter().enumerate() {
             cluster.machine(host).restore_disks(copy);
         }
@@ -311,7 +322,7 @@ fn a_fork_is_found_after_many_terms_and_a_restart() {
 
         cluster.cut(|from, to| from == 2 || to == 2);
         nodes = cluster.start_all(0..3).await;
-        sleep(PAST_GRACE_PERIOD).await;
+        sleep(LONGER_THAN_STARTUP_WAIT).await;
         cluster.heal();
 
         for host in [0, 2] {

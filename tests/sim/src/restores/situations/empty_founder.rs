@@ -1,5 +1,5 @@
 //! The sole founder of a grown cluster restarts with an empty disk. Its flags list only itself, but
-//! the other members keep calling it.
+//! the other members keep sending it requests.
 //!
 //! A founder is one of the members that created the cluster. `World` holds the simulated machines
 //! and their network.
@@ -15,12 +15,13 @@ const FOUNDER: Host = 0;
 impl World {
     pub(in crate::restores) async fn run_empty_founder(&self) -> CheckResult {
         self.prepare_cluster().await?;
-        self.take_down(FOUNDER).await?;
-        // `inject_faults` tells the checker that data lost in this step is not the fault of a node.
-        self.inject_faults(|| self.replace_disks(FOUNDER, Disks::empty()))?;
+        self.stop_or_crash(FOUNDER).await?;
+        // `inject_destructive_faults` tells the checker that data lost in this step is not the
+        // fault of a node.
+        self.inject_destructive_faults(|| self.replace_disks(FOUNDER, Disks::empty()))?;
 
-        // After a short absence the others may have no leader, and after a long one they may call
-        // less often.
+        // After a short absence the others may have no leader, and after a long one they may
+        // contact the founder less often.
         let absence_ms_max = if self.chance_percent(25) {
             10_000
         } else {
@@ -41,7 +42,6 @@ impl World {
             .wait_until_settled(has_intact_majority)
             .await?
             .ok_or("no member serves")?;
-        // As an operator would, remove the members that do not serve, and add them again.
-        self.repair(&serving).await
+        self.replace_non_serving_members(&serving).await
     }
 }

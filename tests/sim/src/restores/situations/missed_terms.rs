@@ -1,17 +1,17 @@
 //! A member misses more terms than a short log summary holds, catches up, and is killed before its
-//! store is synced. Its store then ends in a term that no header has any more. No disk is replaced,
-//! so any report of a fork is false.
+//! store is synced. Its store then ends in a term that the log summaries no longer list. No disk is
+//! replaced, so any report of a fork is false.
 //!
 //! A log summary lists a log's latest terms. Peers exchange it in headers to detect a fork:
 //! different committed entries at the same index.
 
 use tokio::time::{Instant, sleep};
 
-use super::PROBE_INTERVAL;
+use super::FAST_POLL_INTERVAL;
 use crate::{
     host::Disks,
     net::Host,
-    restores::{CheckResult, STEP_TIMEOUT, World, setup::NO_SNAPSHOTS},
+    restores::{CheckResult, STEP_TIMEOUT, World, setup::UNREACHABLE_SNAPSHOT_COUNT},
 };
 
 /// The number of terms in a short log summary.
@@ -22,30 +22,35 @@ impl World {
         self.prepare_cluster().await?;
         let mut others = self.member_hosts();
         self.shuffle(&mut others);
-        let absent = others.remove(0);
+        let absent_member = others.remove(0);
 
-        self.take_down(absent).await?;
+        self.stop_or_crash(absent_member).await?;
         self.check_majority_serves().await?;
-        // The other two members take turns as the leader, and each transfer begins a term.
-        let terms = SUMMARY_TERMS + 2 + self.random_below(8);
-        for host in others.iter().cycle().take(terms) {
+        // The other two members take turns as the leader, and each transfer begins a term. There
+        // are a few more terms than a summary holds.
+        let term_count = SUMMARY_TERMS + 2 + self.random_below(8);
+        for host in others.iter().cycle().take(term_count) {
             self.make_leader(*host).await?;
         }
 
-        let before_catching_up = self.servers[absent].borrow().machine.copy_disks();
+        let before_catching_up = self.servers[absent_member].borrow().machine.copy_disks();
         self.start_members().await?;
 
-        // Logs are compared at the lower commit index, so one member stays at an entry from before
-        // the crash.
-        self.stop(&[others[0]]).await?;
+        // Two members compare their logs at the lower of their commit indexes. Stop one member now,
+        // so that it later compares an entry from before the crash.
+        let lagging_member = others[0];
+        let current_member = others[1];
+        self.stop(&[lagging_member]).await?;
         self.check_majority_serves().await?;
-        self.inject_faults(|| self.crash_before_store_sync(absent, before_catching_up))?;
-        self.start(absent);
+        self.inject_destructive_faults(|| {
+            self.crash_before_store_sync(absent_member, before_catching_up)
+        })?;
+        self.start(absent_member);
         self.check_majority_health().await?;
 
         // Now the quorum consists of the restarted member and the one that has stayed behind.
-        self.inject_faults(|| self.crash(others[1]))?;
-        self.start(others[0]);
+        self.inject_destructive_faults(|| self.crash(current_member))?;
+        self.start(lagging_member);
         self.check_majority_health().await
     }
 
@@ -60,7 +65,7 @@ impl World {
             {
                 return Ok(());
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(FAST_POLL_INTERVAL).await;
         }
         Err(format!("node {host} does not take over the leadership"))
     }
@@ -72,7 +77,7 @@ impl World {
         self.crash(host);
 
         // With snapshots, the store was synced before the log was purged.
-        if self.setup.cluster.snapshot_count == NO_SNAPSHOTS {
+        if self.setup.cluster.snapshot_count == UNREACHABLE_SNAPSHOT_COUNT {
             self.servers[host]
                 .borrow_mut()
                 .machine

@@ -2,8 +2,8 @@
 //! they share.
 //!
 //! A fork is a conflict between the committed logs of members; a false one is reported although
-//! there is none. `World` is the state of the simulated run. Its supervisor keeps the nodes of
-//! enabled machines running.
+//! there is none. `World` is the state of the simulated run. Its supervisor restarts each node that
+//! exits although it should run.
 
 mod empty_founder;
 mod missed_terms;
@@ -22,22 +22,24 @@ use crate::net::{Host, Net};
 /// How long a node is watched for something that it must not do. It covers an election, and a
 /// restart by the supervisor.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
-/// Pause between two reads from a node that must not serve, not even briefly.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+/// Pause between two checks that must not miss a brief state, such as a node that serves although
+/// it must not.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
     /// Creates a cluster with some history, in which all members serve.
     async fn prepare_cluster(&self) -> CheckResult {
         self.bootstrap().await?;
         self.grow_cluster().await?;
-        self.run_random_events(self.random_below(6)).await?;
+        let steps = self.random_below(6);
+        self.run_random_events(steps).await?;
         self.start_members().await
     }
 
     /// Starts the members that are down, and waits until all serve.
     async fn start_members(&self) -> CheckResult {
         for host in self.member_hosts() {
-            if !self.is_enabled(host) {
+            if !self.should_run(host) {
                 self.start(host);
             }
         }
@@ -45,12 +47,12 @@ impl World {
     }
 
     /// Shuts a node down, kills it, or cuts its power.
-    async fn take_down(&self, host: Host) -> CheckResult {
+    async fn stop_or_crash(&self, host: Host) -> CheckResult {
         if self.chance_percent(50) {
             self.stop(&[host]).await
         } else {
-            // Data that is lost within `inject_faults` is not blamed on the nodes.
-            self.inject_faults(|| self.crash(host))
+            // Data that is lost within `inject_destructive_faults` is not blamed on the nodes.
+            self.inject_destructive_faults(|| self.crash(host))
         }
     }
 
@@ -71,7 +73,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes a spare machine into use.
+    /// Puts the next spare machine into use, and returns its host.
     fn add_machine(&self, role: Role) -> Host {
         let host = self.host_count.get();
         self.host_count.set(host + 1);
@@ -86,13 +88,13 @@ impl World {
     /// Gives a machine the name of a member, and flags that list either the whole cluster or only
     /// that machine.
     fn configure_as_copy(&self, host: Host, original: Host) {
-        let peers = if self.chance_percent(50) {
+        let peer_flags = if self.chance_percent(50) {
             let is_founder = false;
             self.setup.flags(is_founder)
         } else {
             format!("--initial-cluster=n{original}={}", Net::peer_url(host))
         };
-        self.set_flags(host, format!("--name=n{original} {peers}"));
+        self.set_flags(host, format!("--name=n{original} {peer_flags}"));
     }
 
     /// Waits until a node outside the cluster answers reads.
@@ -118,7 +120,7 @@ impl World {
             if let Some(index) = responses.iter().position(Option::is_some) {
                 return Err(format!("{violation}: node {} answers a read", hosts[index]));
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(FAST_POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -21,8 +21,9 @@ impl World {
         self.sleep_random_ms(1_000..2_000).await;
 
         if self.chance_percent(20) {
-            self.start_practice_recovery(self.member_hosts()[0], old_hosts[0])
-                .await?;
+            let original = self.member_hosts()[0];
+            let target = old_hosts[0];
+            self.start_practice_recovery(original, target).await?;
         } else {
             self.bootstrap_old_hosts().await?;
         }
@@ -40,15 +41,17 @@ impl World {
             1
         };
         for group in old_hosts.chunks(group_size) {
-            let oldest = group[0];
+            // The members are on consecutive hosts, from this one up to the one added last.
+            let oldest_host = group[0];
             for _ in group {
                 let host = self.add_machine(Role::Intact);
                 let is_founder = false;
                 self.set_flags(
                     host,
-                    self.setup.flags_for_hosts(oldest..host + 1, is_founder),
+                    self.setup
+                        .flags_for_hosts(oldest_host..host + 1, is_founder),
                 );
-                self.add_member(oldest, host).await?;
+                self.add_member(oldest_host, host).await?;
             }
             for host in group {
                 self.remove_and_wipe(*host).await?;
@@ -59,13 +62,13 @@ impl World {
 
     async fn remove_and_wipe(&self, host: Host) -> CheckResult {
         let node = self.node(host).ok_or(format!("node {host} has stopped"))?;
-        let newest = self.host_count.get() - 1;
+        let newest_host = self.host_count.get() - 1;
         self.set_role(host, Role::Outsider);
-        self.remove_member(newest, node.identity().member_id)
+        self.remove_member(newest_host, node.identity().member_id)
             .await?;
 
         self.stop(&[host]).await?;
-        self.inject_faults(|| self.replace_disks(host, Disks::empty()))
+        self.inject_destructive_faults(|| self.replace_disks(host, Disks::empty()))
     }
 
     /// Starts the wiped founders. With their usual static flags, they get the ID of the real
@@ -82,6 +85,7 @@ impl World {
             self.set_flags(host, format!("{} {token}", self.setup.flags(is_founder)));
             self.start(host);
         }
-        self.wait_until_outsider_serves(0).await
+        let first_founder = 0;
+        self.wait_until_outsider_serves(first_founder).await
     }
 }

@@ -7,7 +7,7 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::{OBSERVATION_PERIOD, PROBE_INTERVAL};
+use super::{FAST_POLL_INTERVAL, OBSERVATION_PERIOD};
 use crate::{
     net::{Host, Net},
     restores::{CheckResult, World, machines::Role},
@@ -20,14 +20,15 @@ impl World {
         let disks = self.servers[original].borrow().machine.copy_disks();
         if self.chance_percent(40) {
             // An outdated copy takes another path: it may try to replace its member with a new one.
-            self.run_random_events(3).await?;
+            let steps = 3;
+            self.run_random_events(steps).await?;
             self.start_members().await?;
         }
 
         let copy = self.add_machine(Role::Outsider);
         self.configure_as_copy(copy, original);
-        // Data that is lost within `inject_faults` is not blamed on the nodes.
-        self.inject_faults(|| self.replace_disks(copy, disks))?;
+        // Data that is lost within `inject_destructive_faults` is not blamed on the nodes.
+        self.inject_destructive_faults(|| self.replace_disks(copy, disks))?;
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
 
@@ -36,9 +37,9 @@ impl World {
         self.check_not_displaced(original, copy).await?;
         self.check_majority_health().await?;
 
-        // Nothing that the copy has told the others may count against the member at its next start.
-        self.take_down(copy).await?;
-        self.take_down(original).await?;
+        // The original member must be able to restart, whatever the copy has told the others.
+        self.stop_or_crash(copy).await?;
+        self.stop_or_crash(original).await?;
         self.start_members().await
     }
 
@@ -74,7 +75,7 @@ impl World {
                     "a copy displaces its member: it serves as node {original}"
                 ));
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(FAST_POLL_INTERVAL).await;
         }
         Ok(())
     }
