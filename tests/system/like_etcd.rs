@@ -56,19 +56,20 @@ fn all_flags_of_etcd_are_known() {
         .arg("--help")
         .run()
         .text();
-    let flags = help
+    let flag_lines = help
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("--"));
-    let flags: BTreeSet<&str> = flags
+    // The name of a flag ends at the first character that is neither a dash nor alphanumeric.
+    let etcd_flags: BTreeSet<&str> = flag_lines
         .filter_map(|rest| {
             rest.split(|next: char| next != '-' && !next.is_alphanumeric())
                 .next()
         })
         .collect();
     // Guards against a change in the layout of the help, after which no flags would be found.
-    assert!(flags.len() > 80, "{help}");
+    assert!(etcd_flags.len() > 80, "{help}");
 
-    let node = kv_node::cli::Args::augment_args(clap::Command::new("node"));
+    let node_command = kv_node::cli::Args::augment_args(clap::Command::new("node"));
     let flag_names = |arg: &clap::Arg| -> Vec<String> {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         arg.get_long()
@@ -77,18 +78,22 @@ fn all_flags_of_etcd_are_known() {
             .map(str::to_owned)
             .collect()
     };
-    let known: BTreeSet<String> = node.get_arguments().flat_map(flag_names).collect();
-    let unknown: Vec<_> = flags
+    let node_flags: BTreeSet<String> = node_command.get_arguments().flat_map(flag_names).collect();
+    let unknown: Vec<_> = etcd_flags
         .iter()
-        .filter(|flag| !known.contains(**flag))
+        .filter(|flag| !node_flags.contains(**flag))
         .collect();
     assert!(unknown.is_empty(), "{unknown:?}");
 
-    for arg in node.get_arguments().filter(|arg| !arg.is_hide_set()) {
+    // Each flag that only Quorate has must still apply together with a configuration file.
+    for arg in node_command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set())
+    {
         let names = flag_names(arg);
         let is_etcd_flag = names
             .iter()
-            .any(|name| flags.contains(&**name) || NEWER_ETCD_FLAGS.contains(&&**name));
+            .any(|name| etcd_flags.contains(&**name) || NEWER_ETCD_FLAGS.contains(&&**name));
         if is_etcd_flag {
             continue;
         }
@@ -97,9 +102,10 @@ fn all_flags_of_etcd_are_known() {
         };
 
         let line = ["--config-file=f".into(), format!("--{name}=1").into()];
-        // Merge the command line with an empty environment and a configuration file, as a node
-        // does.
-        let rewritten = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
+        // `rewrite` merges a node's command line, variables and configuration file into one list
+        // of flags. The closures supply an empty environment and the text of the file.
+        let rewritten =
+            rewrite(&node_command, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
         // The result must have `--name` from the file, and this flag.
         assert_eq!(
             rewritten.len(),
@@ -151,7 +157,7 @@ async fn systemd_unit_starts_a_node_and_receives_notifications() {
     assert!(node.terminate(DEADLINE).await.success());
 }
 
-/// Container runtimes pass the socket on under an abstract name.
+/// Container runtimes forward systemd's notification socket under an abstract name.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_notification_reaches_an_abstract_socket() {
@@ -231,6 +237,7 @@ async fn bitnami_chart_variables_start_a_cluster() {
     let key = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048).unwrap();
     std::fs::write(dir.path().join("jwt-token.pem"), key.serialize_pem()).unwrap();
 
+    // Three ports for clients, followed by three for peers.
     let port = free_ports(6);
     let url = |index| format!("http://127.0.0.1:{}", port + index);
     let cluster = format!("etcd-0={},etcd-1={},etcd-2={}", url(3), url(4), url(5));
@@ -301,6 +308,7 @@ fn check_readiness(socket: &Path) -> Result<(), String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_with_auto_tls_serve_on_a_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
+    // Two ports for clients, followed by two for peers.
     let port = free_ports(4);
     let url = |offset| format!("https://127.0.0.1:{}", port + offset);
     let cluster = format!("a={},b={}", url(2), url(3));
@@ -329,6 +337,8 @@ async fn members_with_auto_tls_serve_on_a_unix_socket() {
         .run()
         .assert_success();
 
+    // A crash leaves the socket file behind, which must not prevent a restart. A clean shutdown
+    // removes it.
     node_a.kill();
     assert!(socket.exists());
     node_a.start_again();

@@ -24,10 +24,13 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 const NO_METADATA: &[(&str, &str)] = &[];
+/// The start revision of a watch that receives only future events.
+const FROM_NOW: i64 = 0;
+const FIRST_REVISION: i64 = 1;
 
 /// Timeout for the balancer to notice that calls were cancelled.
 const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Another address of this machine than that of the ordinary client.
+/// A second loopback address, so that the server sees a different client than 127.0.0.1.
 const ANOTHER_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Large enough to fill the buffers of a stream.
 const LARGE_VALUE_BYTES: usize = 1 << 20;
@@ -38,7 +41,6 @@ fn put_of_size(key: &str, bytes: usize) -> PutRequest {
     put_request(key, vec![b'x'; bytes])
 }
 
-/// The message without its last byte.
 fn without_last_byte(message: &Bytes) -> Bytes {
     message.slice(..message.len() - 1)
 }
@@ -63,15 +65,16 @@ fn range_frame(key: &str) -> Bytes {
     })
 }
 
-/// One node behind a balancer that waits long for health checks. On a busy machine, a node that is
-/// not optimized needs more than the default for thousands of calls. The balancer would then take
-/// it for frozen, and close the connection that all clients share.
+/// Starts one node behind a balancer with a long health check timeout. With thousands of calls on a
+/// busy machine, an unoptimized node exceeds the default. The balancer would then consider it
+/// frozen, and close the connection that all clients share.
 async fn start_system() -> System {
     let node_count = 1;
     System::start_with_balancer_flags(node_count, &["--check-timeout", "60s"]).await
 }
 
-/// An ordinary client. These tests are about whether it is served: how soon depends on the machine.
+/// An ordinary client. These tests check only that it is served, because its latency depends on the
+/// machine.
 fn long_timeout_client(url: String) -> Client {
     let config = Config {
         request_timeout: Duration::from_secs(60),
@@ -118,7 +121,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
     for _ in 0..60 {
         open_calls.push(
             attacker
-                .call(WATCH, watch_frame("large/", 1), NO_METADATA)
+                .call(WATCH, watch_frame("large/", FIRST_REVISION), NO_METADATA)
                 .await,
         );
         let mut read = attacker
@@ -144,7 +147,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
 
     // This watch gets no events, because the node may cancel a large response that is not read.
     let idle_watch = attacker
-        .call(WATCH, watch_frame("nothing", 0), NO_METADATA)
+        .call(WATCH, watch_frame("nothing", FROM_NOW), NO_METADATA)
         .await;
     for _ in 0..3_000 {
         attacker
@@ -156,7 +159,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
 
     // Cancelled calls count towards the client's limit until the balancer notices the cancellation.
     let started = Instant::now();
-    while let error = read_error(&mut attacker).await
+    while let error = probe_read_error(&mut attacker).await
         && !error.is_empty()
     {
         assert!(
@@ -165,9 +168,9 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
         );
     }
 
-    let (status, created) = idle_watch.answer().await;
+    let (status, create_response) = idle_watch.answer().await;
     assert!(
-        created.len() > GRPC_PREFIX_BYTES,
+        create_response.len() > GRPC_PREFIX_BYTES,
         "the watch on the connection no longer works: {status}"
     );
 
@@ -189,23 +192,26 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
         for number in 0..attempts {
             if number == accepted_min {
                 // The read's timeout must not include the time to create the earlier watches.
-                let last_watch = attacker.call(WATCH, watch_frame("nothing", 0), NO_METADATA);
-                assert_eq!(last_watch.await.answer().await.0, "", "{address}");
+                let last_watch =
+                    attacker.call(WATCH, watch_frame("nothing", FROM_NOW), NO_METADATA);
+                let (error, _) = last_watch.await.answer().await;
+                assert_eq!(error, "", "{address}");
 
                 assert_eq!(
-                    read_error(&mut attacker).await,
+                    probe_read_error(&mut attacker).await,
                     "",
                     "{address} must accept {accepted_min} watches"
                 );
             }
             watches.push(
                 attacker
-                    .call(WATCH, watch_frame("nothing", 0), NO_METADATA)
+                    .call(WATCH, watch_frame("nothing", FROM_NOW), NO_METADATA)
                     .await,
             );
         }
 
-        let error = read_error(&mut attacker).await;
+        // Status 8 is RESOURCE_EXHAUSTED.
+        let error = probe_read_error(&mut attacker).await;
         assert!(
             error.starts_with("8 quorate: too many concurrent requests"),
             "{address}: {error}"
@@ -213,18 +219,19 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
 
         let mut other = Attacker::connect_from(ANOTHER_HOST, &address).await;
         assert_eq!(
-            read_error(&mut other).await,
+            probe_read_error(&mut other).await,
             "",
             "another client of {address}"
         );
     }
 }
 
-/// The error of a small read, or an empty string if it succeeds.
-async fn read_error(client: &mut Attacker) -> String {
+/// Sends a small read. Returns its gRPC status code and message, or an empty string on success.
+async fn probe_read_error(client: &mut Attacker) -> String {
     let mut read = client.call(RANGE, range_frame("small"), NO_METADATA).await;
     read.end();
-    read.answer().await.0
+    let (error, _) = read.answer().await;
+    error
 }
 
 /// Number of values that are watched.
@@ -249,21 +256,22 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
     let baseline_mb = system.cluster.nodes[0].memory_mb();
 
     let mut attacker = Attacker::connect(&address).await;
-    let mut unread = Vec::new();
+    let mut unread_watches = Vec::new();
     for _ in 0..1_000 {
-        unread.push(
+        unread_watches.push(
             attacker
-                .call(WATCH, watch_frame("large/", 1), NO_METADATA)
+                .call(WATCH, watch_frame("large/", FIRST_REVISION), NO_METADATA)
                 .await,
         );
     }
     assert_served(client, "with 1,000 unread watches").await;
 
-    // This watch begins last. Once it has received all events, the others have had their turn.
+    // This watch starts last. Once it has received all events, the node has also processed the
+    // unread watches.
     let request = WatchCreateRequest {
         key: "large/".into(),
         range_end: prefix_end(b"large/"),
-        start_revision: 1,
+        start_revision: FIRST_REVISION,
         ..Default::default()
     };
     let mut last_watch = client.watch(request).await.unwrap();
@@ -280,7 +288,7 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
         with_watches_mb < baseline_mb + 600,
         "from {baseline_mb} to {with_watches_mb} MB"
     );
-    drop((attacker, unread));
+    drop((attacker, unread_watches));
 
     let mut attacker = Attacker::connect(&address).await;
     let mut puts = Vec::new();
@@ -301,6 +309,7 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
         system.cluster.nodes[0].memory_mb()
     );
 
+    // The node must time out each incomplete put with status 4, DEADLINE_EXCEEDED.
     for put in puts {
         let (status, _) = put.answer().await;
         assert_eq!(status, "4 the%20request%20did%20not%20arrive%20in%20time");
@@ -342,6 +351,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
     })
     .await;
 
+    // The test process itself needs a higher limit on open files for these connections.
     kv_serve::raise_open_files();
     let mut idle_connections = Vec::new();
     for port in [client_port, peer_port] {

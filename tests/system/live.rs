@@ -31,12 +31,12 @@ async fn register_and_expect_event(browser: &Browser, listeners: &mut [Listener]
     );
 }
 
-/// Waits until the balancer knows exactly `count` web apps, and all of them are usable.
+/// Waits until the balancer has discovered exactly `count` web apps, and all of them are usable.
 async fn wait_for_web_apps(system: &System, count: usize) {
     eventually(&format!("{count} web apps"), || async {
         match system.web_apps().await? {
-            (known, usable) if known == count && usable == count as u64 => Ok(()),
-            (known, usable) => Err(format!("{usable} of {known} usable")),
+            (discovered, usable) if discovered == count && usable == count as u64 => Ok(()),
+            (discovered, usable) => Err(format!("{usable} of {discovered} usable")),
         }
     })
     .await;
@@ -84,12 +84,13 @@ async fn web_apps_announce_themselves_again_after_all_keys_are_deleted() {
         ..Default::default()
     };
     let deleted = client.delete_range(delete_all).await.unwrap();
-    let deleted_at = deleted.header.unwrap().revision;
+    let deletion_revision = deleted.header.unwrap().revision;
 
+    // Each web app announces its address to the balancer with a key under this prefix.
     let new_announcements = RangeRequest {
         key: "services/webapp/".into(),
         range_end: prefix_end(b"services/webapp/"),
-        min_create_revision: deleted_at + 1,
+        min_create_revision: deletion_revision + 1,
         ..Default::default()
     };
     eventually("both announced again", || async {

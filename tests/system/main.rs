@@ -6,30 +6,39 @@
 mod announce;
 mod audit;
 mod chaos;
+// The repository's `.gitattributes` and `.gitignore`.
 mod checkout;
+// Membership changes under load.
 mod churn;
 mod clients;
 mod commands;
 mod console;
 mod console_services;
 mod containers;
+// Archives and standby clusters.
 mod copies;
 mod demo;
 mod diagnosis;
 mod disk;
+// The client library's typed documents.
 mod documents;
 mod elections;
+// How commands and nodes exit.
 mod ending;
 mod erasing;
 mod etcdctl;
+// Watches and leases across leader failures.
 mod following;
+// Members that return with older or empty disks.
 mod forks;
+// The web app's form, in a browser.
 mod form;
 mod history;
 mod input;
 mod like_etcd;
 mod like_haproxy;
 mod limits;
+// Live updates of open web pages.
 mod live;
 mod migrate;
 mod no_quorum;
@@ -40,17 +49,23 @@ mod protocols;
 mod quotas;
 mod registration;
 mod restarts;
+// Permissions of the balancer and the web app.
 mod rights;
 mod routes;
 mod salvage;
 mod services;
+// Full stores and full disks.
 mod space;
+// Members that cannot serve clients yet.
 mod starting;
+// Compatibility of the public interfaces.
 mod surface;
 mod threads;
 mod tls;
+// Features that etcd has added since 3.5.
 mod todays_etcd;
 mod traces;
 mod undo;
+// The warnings of a debug build.
 mod unoptimized;
 mod upgrade;

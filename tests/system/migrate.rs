@@ -14,7 +14,7 @@ use quorate_oracle as real_etcd;
 
 use crate::etcdctl::{populate, target::Target};
 
-/// etcd's errors once it rejects writes.
+/// The cutover stops etcd's writes by raising an alarm, after which they fail with these errors.
 const WRITES_REJECTED_ERRORS: [&str; 2] = [
     "etcdserver: mvcc: database space exceeded",
     "etcdserver: corrupt cluster",
@@ -23,9 +23,9 @@ const WRITES_REJECTED_ERRORS: [&str; 2] = [
 const WRITES_AFTER_CUTOVER: usize = 20;
 const CURRENT_REVISION: i64 = 0;
 
-fn connect(target: &Target, user: &str) -> Client {
+fn connect(target: &Target, user_and_password: &str) -> Client {
     let separate_password = None;
-    let credentials = Some(Credentials::new(user, separate_password));
+    let credentials = Some(Credentials::new(user_and_password, separate_password));
     let config = Config::new([target.endpoint()]);
     Client::new(Config {
         credentials,
@@ -34,8 +34,8 @@ fn connect(target: &Target, user: &str) -> Client {
     .unwrap()
 }
 
-/// Writes to etcd until it rejects that, and then to the new cluster. Returns the revision of each
-/// acknowledged write by its number, and how many of them went to etcd.
+/// Writes the values 0, 1, 2, ... to etcd until it rejects writes, and then to the new cluster.
+/// Returns the revisions of the acknowledged writes in order, and how many of them went to etcd.
 async fn write_across_cutover(
     etcd: Client,
     destination: Client,
@@ -89,9 +89,9 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     let (etcd, destination) = tokio::join!(Target::start_etcd(1), Target::start_nodes(3));
     // Creates keys with a history, leases, users and roles.
     let etcd = populate(etcd).await;
-    let old_client = connect(&etcd, "root:secret");
-    let new_client = connect(&destination, "root:secret");
-    let populated_revision = old_client
+    let etcd_client = connect(&etcd, "root:secret");
+    let destination_client = connect(&destination, "root:secret");
+    let populated_revision = etcd_client
         .range(all_keys_request(CURRENT_REVISION))
         .await
         .unwrap()
@@ -106,7 +106,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         let mut first_attempt =
             Process::start("migrate", dir.path(), migrate_args(&etcd, &destination));
         eventually("following", || async {
-            let standby = new_client
+            let standby = destination_client
                 .standby()
                 .await
                 .map_err(|error| error.to_string())?;
@@ -141,17 +141,18 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
             Process::start("second", dir.path(), migrate_args(&etcd, &destination));
         second_attempt.until_logged("Following etcd").await;
 
+        // A compaction of etcd must reach the standby.
         let compaction = CompactionRequest {
             revision: populated_revision,
             physical: false,
         };
-        old_client.compact(compaction).await.unwrap();
+        etcd_client.compact(compaction).await.unwrap();
         eventually("the copy is compacted as well", || async {
-            let before = RangeRequest {
+            let compacted_read = RangeRequest {
                 serializable: true,
                 ..all_keys_request(populated_revision - 1)
             };
-            match new_client.range(before).await {
+            match destination_client.range(compacted_read).await {
                 Err(error) if error.to_string().contains("has been compacted") => Ok(()),
                 other => Err(format!("{:?}", other.map(|read| read.count))),
             }
@@ -166,27 +167,39 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         assert!(status.success(), "{}", second_attempt.log());
     };
     let ((revisions, etcd_writes), ()) = tokio::join!(
-        write_across_cutover(old_client.clone(), new_client.clone(), is_cutover_finished),
+        write_across_cutover(
+            etcd_client.clone(),
+            destination_client.clone(),
+            is_cutover_finished
+        ),
         migration
     );
 
-    // Every acknowledged write is there, at its revision, and none is missing in between.
+    // The acknowledged writes have consecutive revisions across the cutover. Every seventh one is
+    // read back at its revision.
     let first_revision = revisions[0];
     let expected: Vec<i64> = (first_revision..).take(revisions.len()).collect();
     assert_eq!(revisions, expected, "{etcd_writes} writes went to etcd");
     for (number, &revision) in revisions.iter().enumerate().step_by(7) {
         assert_eq!(
-            read_value_at(&new_client, revision).await,
+            read_value_at(&destination_client, revision).await,
             number.to_string()
         );
     }
 
+    // At etcd's last revision, both clusters have the same keys. They also have the same leases.
     let last_etcd_revision = revisions[etcd_writes - 1];
-    let [before, after] =
-        [&old_client, &new_client].map(|client| client.range(all_keys_request(last_etcd_revision)));
-    assert_eq!(before.await.unwrap().kvs, after.await.unwrap().kvs);
-    let [before, after] = [&old_client, &new_client].map(Client::lease_leases);
-    assert_eq!(before.await.unwrap().leases, after.await.unwrap().leases);
+    let [in_etcd, in_destination] = [&etcd_client, &destination_client]
+        .map(|client| client.range(all_keys_request(last_etcd_revision)));
+    assert_eq!(
+        in_etcd.await.unwrap().kvs,
+        in_destination.await.unwrap().kvs
+    );
+    let [in_etcd, in_destination] = [&etcd_client, &destination_client].map(Client::lease_leases);
+    assert_eq!(
+        in_etcd.await.unwrap().leases,
+        in_destination.await.unwrap().leases
+    );
 
     // Users keep their passwords and permissions. `populate` lets Ann read `a`, but not `large`.
     let ann = connect(&destination, "ann:pass");
@@ -207,9 +220,9 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     }
 
     let (etcd, destination) = tokio::join!(Target::start_etcd(1), Target::start_nodes(1));
-    let old_client = connect(&etcd, "root:secret");
-    let new_client = connect(&destination, "root:secret");
-    put(&old_client, "deleted", "").await.unwrap();
+    let etcd_client = connect(&etcd, "root:secret");
+    let destination_client = connect(&destination, "root:secret");
+    put(&etcd_client, "deleted", "").await.unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let mut first_attempt =
@@ -221,7 +234,7 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         key: "deleted".into(),
         ..DeleteRangeRequest::default()
     };
-    let revision = old_client
+    let revision = etcd_client
         .delete_range(deletion)
         .await
         .unwrap()
@@ -232,8 +245,8 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         revision,
         physical: false,
     };
-    old_client.compact(compaction).await.unwrap();
-    put(&old_client, "later", "").await.unwrap();
+    etcd_client.compact(compaction).await.unwrap();
+    put(&etcd_client, "later", "").await.unwrap();
 
     let cutover = quorate()
         .args(migrate_args(&etcd, &destination))
@@ -241,7 +254,7 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         .run_async()
         .await;
     if cutover.status.success() {
-        let keys = new_client
+        let keys = destination_client
             .range(all_keys_request(CURRENT_REVISION))
             .await
             .unwrap()

@@ -54,9 +54,15 @@ async fn assert_fails_without_executing(line: &str, endpoint: &str) {
     );
 }
 
-/// Kills two of three nodes. The survivor is the leader if `offset_from_leader` is 0, and a
-/// follower otherwise.
-async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
+/// The role of the only node that keeps running.
+#[derive(Clone, Copy)]
+enum Survivor {
+    Leader,
+    Follower,
+}
+
+/// Kills two of three nodes, and checks that requests fail without effect until one is restarted.
+async fn assert_rejects_until_quorum_returns(survivor_role: Survivor) {
     // Three nodes behind a balancer, which listens at `kv_address`.
     let mut system = System::start(3).await;
     // On a busy machine, a new cluster can be without a leader for longer than the default timeout.
@@ -64,7 +70,11 @@ async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
         .await
         .unwrap();
 
-    let survivor = (system.cluster.leader().await + offset_from_leader) % 3;
+    let leader = system.cluster.leader().await;
+    let survivor = match survivor_role {
+        Survivor::Leader => leader,
+        Survivor::Follower => (leader + 1) % 3,
+    };
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     for other in others {
         system.cluster.nodes[other].kill();
@@ -83,9 +93,10 @@ async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
 
     for endpoint in [url, &system.kv_address()] {
         let library_check = async {
-            // The node holds this one for half of the timeout, so a second attempt would get no
-            // response.
+            // The node waits for a leader for half of the timeout before it rejects this request.
+            // A client that retried would therefore time out instead of reporting `NoQuorum`.
             let client = connect(endpoint, Config::REQUEST_TIMEOUT);
+            // `rewrite` undoes a revision, as the command `undo 2` does.
             let revision = 2;
             let force = false;
             let preview_revision = None;
@@ -100,6 +111,7 @@ async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
         );
     }
 
+    // A put with a long timeout waits, and succeeds once the quorum is restored.
     let long_timeout_client = connect(url, DEADLINE);
     let (put_result, ()) = tokio::join!(put(&long_timeout_client, "waited", ""), async {
         system.cluster.nodes[others[0]].start_again()
@@ -111,10 +123,10 @@ async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_quorum_reports_that_nothing_was_executed() {
-    assert_rejects_until_quorum_returns(0).await;
+    assert_rejects_until_quorum_returns(Survivor::Leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_without_quorum_reports_that_nothing_was_executed() {
-    assert_rejects_until_quorum_returns(1).await;
+    assert_rejects_until_quorum_returns(Survivor::Follower).await;
 }

@@ -15,7 +15,7 @@ const OBSERVE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/observe")
 const QUERY_RANGE: &str = "5s";
 /// Number of evaluations in a row after which alerts count as settled.
 const STABLE_EVALUATIONS: usize = 3;
-/// Metrics that do not exist before the first failure.
+/// This metric does not exist before the first failure.
 const FAILURE_METRIC: &str = "etcd_network_peer_sent_failures_total";
 /// Metrics that only exist with `--backup-dir`.
 const BACKUP_METRIC_PREFIX: &str = "quorate_backup_";
@@ -33,7 +33,7 @@ fn has_prometheus() -> bool {
     need.is_met(Command::new("promtool").arg("--version").output().is_ok())
 }
 
-/// The rules, but alerts fire at once and look back only a few seconds.
+/// Returns `rules.yml`, changed so that alerts fire at once and look back only a few seconds.
 fn rules_without_delays() -> String {
     let rules = Regex::new(r"for: \w+")
         .unwrap()
@@ -54,7 +54,8 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with the configuration from the README, for this system.
+    /// Starts Prometheus with the example configuration from the README, in which the addresses are
+    /// replaced with those of `system`.
     fn start(system: &System) -> Prometheus {
         let readme = read_deploy_file("README.md");
         let example = readme
@@ -99,7 +100,7 @@ impl Prometheus {
         }
     }
 
-    /// The `data` of a response.
+    /// Calls the HTTP API with one query parameter, and returns the field `data` of the response.
     async fn get(&self, path: &str, parameter: (&str, &str)) -> Result<Value, String> {
         let request = self
             .http
@@ -122,6 +123,7 @@ impl Prometheus {
         eventually(expression, || async {
             let data = self.get("query", ("query", expression)).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
+            // A sample is a pair of a timestamp and a value, which is encoded as a string.
             let has_number = series.any(|series| {
                 series["value"][1]
                     .as_str()
@@ -136,8 +138,8 @@ impl Prometheus {
         .await;
     }
 
-    /// When the alerts were evaluated, and all that are pending or firing. Each is its name, a
-    /// space, and its instance, which is empty for an alert about the whole cluster.
+    /// Returns the time of the last evaluation, and the pending or firing alerts in the form
+    /// `NAME INSTANCE`. The instance is empty for an alert about the whole cluster.
     async fn alerts(&self) -> Result<(String, BTreeSet<String>), String> {
         let data = self.get("rules", ("type", "alert")).await?;
         let groups = data["groups"].as_array().ok_or("no groups")?;
@@ -174,10 +176,10 @@ impl Prometheus {
     /// failure can also cause some that depend on the load of the machine.
     async fn wait_for_stable_alerts(&self, expected: &[String]) {
         let expected: BTreeSet<String> = expected.iter().cloned().collect();
-        let evaluations = RefCell::new(BTreeSet::new());
+        let matching_evaluations = RefCell::new(BTreeSet::new());
         eventually(&format!("the alerts {expected:?}"), || async {
             let (evaluated_at, alerts) = self.alerts().await?;
-            let mut evaluations = evaluations.borrow_mut();
+            let mut evaluations = matching_evaluations.borrow_mut();
             let is_mismatch = if expected.is_empty() {
                 !alerts.is_empty()
             } else {
@@ -199,13 +201,13 @@ impl Prometheus {
     }
 }
 
-/// The addresses of the nodes.
+/// The client addresses of the nodes, as `HOST:PORT`.
 fn node_addresses(system: &System) -> Vec<String> {
     let urls = system.cluster.urls();
     urls.iter().map(|url| url.replace("http://", "")).collect()
 }
 
-/// Each metric in the rules, with the labels by which it is selected.
+/// Extracts the selectors of the form `metric{labels}` from the rules.
 fn metric_selectors(rules: &str) -> BTreeSet<String> {
     let selector = Regex::new(r"(?s)\b[a-z_]+\{[^{}]+\}").unwrap();
     let found = selector.find_iter(rules);
@@ -224,28 +226,27 @@ fn substitute_variables(text: &str, variables: &[(String, String)]) -> String {
     substituted.into_owned()
 }
 
-/// The expressions of the dashboard with the variables that Grafana would find.
+/// Returns the PromQL expressions of all panels, with variables expanded as Grafana would.
 async fn dashboard_expressions(prometheus: &Prometheus) -> Vec<String> {
     let dashboard: Value = serde_json::from_str(&read_deploy_file("dashboard.json")).unwrap();
     let mut variables = vec![("__rate_interval".to_owned(), QUERY_RANGE.to_owned())];
-    let query = Regex::new(r"^label_values\((.+), (\w+)\)$").unwrap();
+    // A variable is defined by a query of the form `label_values(SELECTOR, LABEL)`.
+    let query_pattern = Regex::new(r"^label_values\((.+), (\w+)\)$").unwrap();
     for variable in dashboard["templating"]["list"].as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
         let text = substitute_variables(variable["query"].as_str().unwrap(), &variables);
-        let Some(parts) = query.captures(&text) else {
+        let Some(parts) = query_pattern.captures(&text) else {
             assert_eq!(variable["type"], "datasource");
             continue;
         };
+        let (selector, label) = (&parts[1], &parts[2]);
 
         // Selects "All", which Grafana expands to `allValue` or to a regex of all label values.
         let value = match variable["allValue"].as_str() {
             Some(all) => all.to_owned(),
             None => {
                 let values = prometheus
-                    .get(
-                        &format!("label/{}/values", &parts[2]),
-                        ("match[]", &parts[1]),
-                    )
+                    .get(&format!("label/{label}/values"), ("match[]", selector))
                     .await;
                 let values: Vec<String> = serde_json::from_value(values.unwrap()).unwrap();
                 values.join("|")
@@ -300,14 +301,13 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
 
     let leader = system.cluster.leader().await;
     let nodes = node_addresses(&system);
-    let first = (leader + 1) % 3;
-    let second = leader;
+    let follower = (leader + 1) % 3;
     let member_down_alert = |node: usize| format!("QuorateMemberDown {}", nodes[node]);
 
-    system.cluster.nodes[first].kill();
+    system.cluster.nodes[follower].kill();
     prometheus
         .wait_for_stable_alerts(&[
-            member_down_alert(first),
+            member_down_alert(follower),
             "QuorateNoFailureTolerance ".to_owned(),
         ])
         .await;
@@ -315,11 +315,11 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
         prometheus.wait_for_data(expression).await;
     }
 
-    system.cluster.nodes[second].kill();
+    system.cluster.nodes[leader].kill();
     prometheus
         .wait_for_stable_alerts(&[
-            member_down_alert(first),
-            member_down_alert(second),
+            member_down_alert(follower),
+            member_down_alert(leader),
             "QuorateNoLeader ".to_owned(),
         ])
         .await;
@@ -376,8 +376,8 @@ fn dropped_audit_lines_raise_an_alert_for_a_while() {
     run_rule_tests(DROPPED_AUDIT_LINE_TESTS);
 }
 
-/// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap, and n4 leads a
-/// standby that is cut off. n5 is well.
+/// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap in its archive,
+/// and n4 leads a standby that cannot reach its source. n5 has only a single failure.
 const REPLICATION_LAG_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:
@@ -431,7 +431,8 @@ fn a_nearly_full_prefix_quota_raises_one_alert() {
     run_rule_tests(PREFIX_QUOTA_TESTS);
 }
 
-/// Two members agree on the certificate of n3. A member that is down has another alert.
+/// A finding is a problem that a node or balancer has diagnosed. Two members report the certificate
+/// of n3, which raises one alert. `member-down` has its own alert, and `link-slow` does not last.
 const FINDING_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:

@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/protocols");
 
 fn start_python(bin_dir: &Path, dir: &Path, name: &str, args: &[&str]) -> Process {
+    // `-B` keeps Python from writing bytecode files into the repository.
     let args = ["-B"].iter().chain(args).map(|arg| (*arg).to_owned());
     Process::start_program(&bin_dir.join("python"), name, dir, args.collect())
 }
@@ -27,6 +28,7 @@ async fn services_are_reached_in_their_protocols() {
     let dir = cluster.dir();
     let node = cluster.addresses();
     let first_port = free_ports(6);
+    // The balancer's three addresses, followed by those of the ASGI app and two gRPC servers.
     let [kv, web, stats, app, first_rpc, second_rpc] =
         std::array::from_fn(|offset| format!("127.0.0.1:{}", usize::from(first_port) + offset));
 
@@ -37,20 +39,21 @@ async fn services_are_reached_in_their_protocols() {
     let balancer_args = ["balancer"]
         .into_iter()
         .chain(balancer_flags.split_whitespace());
-    let asgi = format!("{SCRIPTS_DIR}/app.py:app");
-    let rpc = format!("{SCRIPTS_DIR}/rpc_server.py");
+    let asgi_app = format!("{SCRIPTS_DIR}/app.py:app");
+    let rpc_script = format!("{SCRIPTS_DIR}/rpc_server.py");
     let _processes = [
         Process::start("balancer", dir, balancer_args),
         start_python(
             &bin_dir,
             dir,
             "app",
-            &["-m", "hypercorn", "--workers=0", "--bind", &app, &asgi],
+            &["-m", "hypercorn", "--workers=0", "--bind", &app, &asgi_app],
         ),
-        start_python(&bin_dir, dir, "one", &[&rpc, &first_rpc]),
-        start_python(&bin_dir, dir, "two", &[&rpc, &second_rpc]),
+        start_python(&bin_dir, dir, "one", &[&rpc_script, &first_rpc]),
+        start_python(&bin_dir, dir, "two", &[&rpc_script, &second_rpc]),
     ];
 
+    // The balancer discovers its routes from the keys under `services/`.
     let client = cluster.client();
     for (instance, address, path, protocol, timeout) in [
         ("app/1", &app, "/app", "http2", "60s"),

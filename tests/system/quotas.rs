@@ -10,13 +10,15 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
     run("put jobs/1 v").assert_success();
 
     // The put counts 7 bytes for its key and value, and 120 bytes of overhead.
-    let lowered = run("quota set jobs/ --bytes 100");
-    assert!(lowered.stderr_text().contains("already uses 127 B"));
-    lowered.assert_success();
+    let set_below_usage = run("quota set jobs/ --bytes 100");
+    assert!(set_below_usage.stderr_text().contains("already uses 127 B"));
+    set_below_usage.assert_success();
     run("put jobs/2 v").assert_failure(1, "a limit of 100 bytes");
     run("quota set jobs/a --keys 1").assert_failure(1, "cannot be nested");
+    // A quota without any limit is a usage error.
     assert_eq!(run("quota set jobs/").status.code(), Some(2));
 
+    // The columns are the prefix, bytes used, byte limit, keys used, key limit and rejected writes.
     // The new quota has no limit on bytes, and the rejected put was sent only once.
     run("quota set jobs/ --keys 50,000").assert_success();
     let listed = run("quota list -w simple").assert_success();
@@ -25,6 +27,7 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
     run("quota remove jobs/").assert_success();
     run("quota remove jobs/").assert_failure(1, "no quota has");
 
+    // The web app stores its data under `names/`, and must pass the rejection on to its client.
     run("quota set names/ --keys 0").assert_success();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let request = http.post(format!("{}/api/names", system.site()));
@@ -42,7 +45,8 @@ async fn quotas_are_changed_and_audited_while_a_member_is_down() {
     let run = |line: &str| client_command(&endpoint, line).run();
     run("quota set jobs/ --keys 1").assert_success();
 
-    // After a restart, no member knows the release of the one that stays down.
+    // Quotas are only enabled once all members support them. They must stay enabled after a
+    // restart, although the third member stays down and cannot report its release.
     cluster.kill_all();
     let audit_log = cluster.dir().join("audit.jsonl");
     cluster.nodes[0].add_flags([format!("--audit-log={}", audit_log.display())]);

@@ -1,4 +1,6 @@
-//! End-to-end test of the main guarantee: a name that the page has confirmed is never lost.
+//! The web app lets visitors register unique names. These end-to-end tests check its main
+//! guarantee: a name that it has confirmed is never lost.
+//!
 //! `scripts/bench-failover` measures how long a failover takes; these tests do not.
 
 use std::cell::Cell;
@@ -73,6 +75,7 @@ async fn names_survive_leader_failure_and_a_full_restart() {
         hashes.iter().all(|hash| *hash == hashes[0]),
         "the nodes differ: {hashes:?}"
     );
+    // The web app stores one key per name under the prefix `BY_NAME`.
     for node in 0..3 {
         let names = system.cluster.keys_on(node, webapp::BY_NAME).await;
         assert_eq!(names.len(), 3, "on n{}: {names:?}", node + 1);
@@ -125,12 +128,15 @@ async fn submit_form(http: &reqwest::Client, site: &str, name: &str) -> u16 {
 
         let page = response.text().await.unwrap();
         assert!(started.elapsed() < DEADLINE, "{name}: {page}");
-        let (_, form) = page.split_once("method=\"post\" action=\"").expect(&page);
-        action = form.split_once('"').unwrap().0.replace("&#38;", "&");
+        // Extract the URL to which the outage page's form posts.
+        let (_, rest) = page.split_once("method=\"post\" action=\"").expect(&page);
+        let (escaped_action, _) = rest.split_once('"').unwrap();
+        action = escaped_action.replace("&#38;", "&");
     }
 }
 
-/// Kills and restarts leaders until at least two have died, and a web app has lost a response.
+/// Kills and restarts leaders until at least two have died, and a web app has lost the response to
+/// a write. `name_count` is incremented concurrently, and paces the steps.
 async fn kill_leaders(system: &mut System, name_count: &Cell<usize>) {
     const KILLS_MAX: usize = 8;
     const NAMES_BETWEEN_STEPS: usize = 20;
@@ -176,11 +182,14 @@ async fn registrations_have_one_winner_and_definite_outcomes_during_leader_failu
     let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
     let http = http.no_proxy().build().unwrap();
 
+    // The count includes the name "first".
     let name_count = Cell::new(1);
     let is_finished = Cell::new(false);
     let visitors = (0..PAIRS).map(|_| async {
         while !is_finished.get() {
-            let name = format!("visitor {}", name_count.replace(name_count.get() + 1));
+            let number = name_count.get();
+            name_count.set(number + 1);
+            let name = format!("visitor {number}");
             let mut statuses = join_all([
                 submit_form(&http, &site, &name),
                 submit_form(&http, &site, &name),

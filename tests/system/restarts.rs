@@ -7,7 +7,8 @@ use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorat
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Machines with a common working directory.
+/// Simulated machines, numbered from 0. Each has a client and a peer port, and all share one
+/// working directory.
 struct TestHosts {
     dir: TempDir,
     first_port: u16,
@@ -29,7 +30,7 @@ impl TestHosts {
         format!("http://127.0.0.1:{}", self.first_port + 2 * host + 1)
     }
 
-    /// Starts a node with the URLs to listen on, and these flags.
+    /// Starts a node that listens on the ports of `host`.
     fn start(&self, host: u16, flags: &str) -> Process {
         let script = format!(
             "exec {quorate} node --listen-client-urls {} --listen-peer-urls {} {flags}",
@@ -49,7 +50,7 @@ impl TestHosts {
             .into_result()
     }
 
-    /// Runs a command against a node, once that serves.
+    /// Waits until the node on `host` is ready, and runs a client command against it.
     async fn run_when_ready(&self, host: u16, line: &str) -> String {
         let ready_url = format!("{}/readyz", self.client_url(host));
         eventually(&ready_url, || async {
@@ -92,34 +93,37 @@ fn with_localhost(url: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_keeps_stored_settings_when_flags_are_omitted() {
     let hosts = TestHosts::new(1);
-    let peer = with_localhost(&hosts.peer_url(0));
-    let client = with_localhost(&hosts.client_url(0));
+    let host = 0;
+    let peer = with_localhost(&hosts.peer_url(host));
+    let client = with_localhost(&hosts.client_url(host));
     let flags = format!(
         "--data-dir data --name first --zone east --initial-advertise-peer-urls {peer} --advertise-client-urls {client}"
     );
-    let mut node = hosts.start(0, &flags);
+    let mut node = hosts.start(host, &flags);
     hosts
-        .wait_for_members(0, &[json!(["first", [peer], [client]])])
+        .wait_for_members(host, &[json!(["first", [peer], [client]])])
         .await;
     assert!(node.terminate(DEADLINE).await.success());
 
     // Each restart changes one setting. Once the member list shows it, the node has published its
     // settings again, so the unchanged ones are not merely left over from the previous start.
-    let client = hosts.client_url(0);
+    let client = hosts.client_url(host);
     let mut node = hosts.start(
-        0,
+        host,
         &format!("--data-dir data --advertise-client-urls {client}"),
     );
     hosts
-        .wait_for_members(0, &[json!(["first", [peer], [client]])])
+        .wait_for_members(host, &[json!(["first", [peer], [client]])])
         .await;
     assert!(node.terminate(DEADLINE).await.success());
 
-    let _node = hosts.start(0, "--data-dir data --name second");
+    let _node = hosts.start(host, "--data-dir data --name second");
     hosts
-        .wait_for_members(0, &[json!(["second", [peer], [client]])])
+        .wait_for_members(host, &[json!(["second", [peer], [client]])])
         .await;
-    let report = hosts.run_when_ready(0, "cluster autopilot -w json").await;
+    let report = hosts
+        .run_when_ready(host, "cluster autopilot -w json")
+        .await;
     assert!(report.contains("\"east\""), "{report}");
 }
 
@@ -128,22 +132,23 @@ async fn member_keeps_stored_settings_when_flags_are_omitted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_name_finds_its_data() {
     let hosts = TestHosts::new(1);
+    let host = 0;
     let mut node = hosts.start(
-        0,
-        &format!("--initial-cluster default={}", hosts.peer_url(0)),
+        host,
+        &format!("--initial-cluster default={}", hosts.peer_url(host)),
     );
-    hosts.run_when_ready(0, "put greeting hello").await;
+    hosts.run_when_ready(host, "put greeting hello").await;
     assert!(node.terminate(DEADLINE).await.success());
 
-    let _node = hosts.start(0, "");
+    let _node = hosts.start(host, "");
     assert_eq!(
         hosts
-            .run_when_ready(0, "get greeting --print-value-only")
+            .run_when_ready(host, "get greeting --print-value-only")
             .await,
         "hello\n"
     );
-    let member = json!(["default", [hosts.peer_url(0)], [hosts.client_url(0)]]);
-    hosts.wait_for_members(0, &[member]).await;
+    let member = json!(["default", [hosts.peer_url(host)], [hosts.client_url(host)]]);
+    hosts.wait_for_members(host, &[member]).await;
 }
 
 impl TestHosts {
@@ -162,9 +167,9 @@ impl TestHosts {
         pairs.join(",")
     }
 
-    /// Restores one of `count` members into its default data directory, as etcd's guide does.
-    fn restore(&self, host: u16, count: u16) -> String {
-        let list = self.initial_cluster(count);
+    /// Restores the member on `host` into its default data directory, as etcd's guide does.
+    fn restore(&self, host: u16, member_count: u16) -> String {
+        let list = self.initial_cluster(member_count);
         let peer = self.peer_url(host);
         let line = format!(
             "snapshot restore backup.db --name m{host} --initial-cluster {list} --initial-cluster-token new \
@@ -173,6 +178,7 @@ impl TestHosts {
         self.run(&line).unwrap()
     }
 
+    /// The first `count` restored members, in the form that `wait_for_members` takes.
     fn expected_members(&self, count: u16) -> Vec<Value> {
         (0..count)
             .map(|host| {
@@ -188,10 +194,12 @@ impl TestHosts {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_members_form_one_cluster_despite_missing_or_stale_flags() {
-    let hosts = TestHosts::new(3);
-    let mut old = hosts.start_old_cluster_and_back_up(2).await;
-    for host in 0..3 {
-        hosts.restore(host, 3);
+    let member_count = 3;
+    let hosts = TestHosts::new(member_count);
+    let last_host = 2;
+    let mut old_node = hosts.start_old_cluster_and_back_up(last_host).await;
+    for host in 0..member_count {
+        hosts.restore(host, member_count);
     }
 
     let error = hosts
@@ -208,16 +216,16 @@ async fn restored_members_form_one_cluster_despite_missing_or_stale_flags() {
     let mut with_stale_flags = hosts.start(1, &stale_flags);
     hosts.run_when_ready(0, "put from m0").await;
 
-    assert!(old.terminate(DEADLINE).await.success());
-    let existing = format!(
+    assert!(old_node.terminate(DEADLINE).await.success());
+    let existing_state_flags = format!(
         "--name m2 --initial-cluster {} --initial-cluster-state existing",
-        hosts.initial_cluster(3)
+        hosts.initial_cluster(member_count)
     );
-    let _existing = hosts.start(2, &existing);
+    let _with_existing_state = hosts.start(last_host, &existing_state_flags);
 
-    for host in 0..3 {
+    for host in 0..member_count {
         hosts
-            .wait_for_members(host, &hosts.expected_members(3))
+            .wait_for_members(host, &hosts.expected_members(member_count))
             .await;
         assert_eq!(
             hosts
@@ -241,9 +249,9 @@ async fn restored_members_form_one_cluster_despite_missing_or_stale_flags() {
         1,
         &format!("{stale_flags} --advertise-client-urls {client}"),
     );
-    let mut members = hosts.expected_members(3);
-    // Replaces the client URLs of m1.
-    members[1][2] = json!([client]);
+    let mut members = hosts.expected_members(member_count);
+    let (m1_index, client_urls_index) = (1, 2);
+    members[m1_index][client_urls_index] = json!([client]);
     hosts.wait_for_members(1, &members).await;
 }
 
@@ -260,7 +268,8 @@ async fn members_can_be_added_to_a_single_restored_member() {
             .success()
     );
 
-    hosts.restore(0, 1);
+    let (first_host, member_count) = (0, 1);
+    hosts.restore(first_host, member_count);
     let flags = |host| {
         format!(
             "--name m{host} --initial-cluster {} --initial-cluster-state existing",
@@ -287,7 +296,8 @@ async fn members_can_be_added_to_a_single_restored_member() {
 }
 
 impl TestHosts {
-    /// What `status` reports through a node, or null. Its exit code depends on the findings.
+    /// The JSON output of `status`, or null if there is none. The exit code is ignored, because it
+    /// depends on the problems that the command finds.
     fn status(&self, host: u16) -> Value {
         let mut command = quorate();
         command.args([

@@ -8,12 +8,22 @@ use quorate_harness::{
     Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate,
 };
 
-/// The ports of two balancers and a web app, from this one on.
-struct PortRange(u16);
+/// Offsets in a `PortRange`. Each balancer has three consecutive ports.
+const ANONYMOUS_BALANCER: u16 = 0;
+const AUTHENTICATED_BALANCER: u16 = 3;
+const WEB_APP: u16 = 6;
+/// Offsets from a balancer's first port, which is the one for clients.
+const HTTP_OFFSET: u16 = 1;
+const STATS_OFFSET: u16 = 2;
+
+/// Consecutive ports for two balancers and a web app.
+struct PortRange {
+    first: u16,
+}
 
 impl PortRange {
     fn address(&self, offset: u16) -> String {
-        format!("127.0.0.1:{}", self.0 + offset)
+        format!("127.0.0.1:{}", self.first + offset)
     }
 }
 
@@ -28,8 +38,8 @@ fn start_balancer(
     login_flags: &[&str],
 ) -> Process {
     let client = ports.address(first_offset);
-    let http = ports.address(first_offset + 1);
-    let stats = ports.address(first_offset + 2);
+    let http = ports.address(first_offset + HTTP_OFFSET);
+    let stats = ports.address(first_offset + STATS_OFFSET);
     let args = [
         "balancer",
         "--seed",
@@ -48,10 +58,9 @@ fn start_balancer(
 
 /// The number of usable nodes and web apps of a balancer.
 async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
-    let page = Browser::new(format!("http://{stats}"))
+    let (_status, page) = Browser::new(format!("http://{stats}"))
         .page("/stats.json")
-        .await?
-        .1;
+        .await?;
     let stats: serde_json::Value =
         serde_json::from_str(&page).map_err(|error| error.to_string())?;
 
@@ -60,7 +69,8 @@ async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
             .as_u64()
             .ok_or("no such pool")
     };
-    Ok((usable_in_pool(0)?, usable_in_pool(1)?))
+    let (node_pool, web_pool) = (0, 1);
+    Ok((usable_in_pool(node_pool)?, usable_in_pool(web_pool)?))
 }
 
 /// `expected` is the number of nodes, and that of web apps.
@@ -96,7 +106,9 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
         .prepare();
     cluster.start_all();
     let node = cluster.members[0].address();
-    let ports = PortRange(free_ports(7));
+    let ports = PortRange {
+        first: free_ports(7),
+    };
     eventually("the cluster serves", || async {
         run_as_root(node, "put a 1")
     })
@@ -116,6 +128,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
         run_as_root(node, args).unwrap_or_else(|error| panic!("{args}: {error}"));
     }
 
+    // A request whose `Host` is not in the whitelist gets 421 Misdirected Request.
     let http_client = Browser::new(format!("http://{node}"));
     let (status, page) = http_client.page("/v1/kv/a").await.unwrap();
     assert!(
@@ -124,8 +137,17 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     );
 
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
-    let mut anonymous = start_balancer("anonymous", node, &ports, 0, cluster.dir(), &[]);
-    wait_for_usable_backends(&mut anonymous, &ports.address(2), (1, 0)).await;
+    let mut anonymous = start_balancer(
+        "anonymous",
+        node,
+        &ports,
+        ANONYMOUS_BALANCER,
+        cluster.dir(),
+        &[],
+    );
+    let stats = ports.address(ANONYMOUS_BALANCER + STATS_OFFSET);
+    let (nodes, web_apps) = (1, 0);
+    wait_for_usable_backends(&mut anonymous, &stats, (nodes, web_apps)).await;
     anonymous
         .until_logged("specify --user, which needs no role")
         .await;
@@ -136,11 +158,20 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     std::fs::write(&password, "of-balancer\n").unwrap();
     let file = password.display().to_string();
     let login_flags = ["--user", "balancer", "--password-file", &file];
-    let mut authenticated = start_balancer("known", node, &ports, 3, cluster.dir(), &login_flags);
-    wait_for_usable_backends(&mut authenticated, &ports.address(5), (3, 0)).await;
+    let mut authenticated = start_balancer(
+        "known",
+        node,
+        &ports,
+        AUTHENTICATED_BALANCER,
+        cluster.dir(),
+        &login_flags,
+    );
+    let stats = ports.address(AUTHENTICATED_BALANCER + STATS_OFFSET);
+    let (nodes, web_apps) = (3, 0);
+    wait_for_usable_backends(&mut authenticated, &stats, (nodes, web_apps)).await;
 
-    let listen = ports.address(6);
-    let endpoint = format!("http://{}", ports.address(3));
+    let listen = ports.address(WEB_APP);
+    let endpoint = format!("http://{}", ports.address(AUTHENTICATED_BALANCER));
     let advertised = format!("http://{listen}");
     let args = [
         "web",
@@ -165,8 +196,12 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
         run_as_root(node, args).unwrap_or_else(|error| panic!("{args}: {error}"));
     }
 
-    wait_for_usable_backends(&mut authenticated, &ports.address(5), (3, 1)).await;
-    let browser = Browser::new(format!("http://{}", ports.address(4)));
+    let (nodes, web_apps) = (3, 1);
+    wait_for_usable_backends(&mut authenticated, &stats, (nodes, web_apps)).await;
+    let browser = Browser::new(format!(
+        "http://{}",
+        ports.address(AUTHENTICATED_BALANCER + HTTP_OFFSET)
+    ));
     assert_eq!(browser.register("Ada").await, Outcome::Registered);
 
     // The node logs changes with their author and address, but no passwords.

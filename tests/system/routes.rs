@@ -1,4 +1,7 @@
 //! Several services behind one port of the balancer, each at the path that it announces.
+//!
+//! An instance announces itself with a key `services/SERVICE/INSTANCE` in the store, whose JSON
+//! value contains its address and path.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -27,6 +30,7 @@ pub(super) async fn start_named_service(name: &'static str) -> String {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let connections_max = 100;
     let requests_max = 100;
+    // A `Port` is the HTTP server that the project's own programs use.
     let port = Port {
         security: Security::Plain,
         clients: Clients::new(connections_max, requests_max),
@@ -46,11 +50,13 @@ pub(super) async fn start_named_service(name: &'static str) -> String {
     url
 }
 
+/// One node, and a balancer that routes HTTP requests to announced services.
 pub(super) struct BalancerFixture {
     client: Client,
-    /// The URL for browsers.
+    /// The URL of the balancer's HTTP port.
     pub(super) address: String,
     browser: Browser,
+    /// An HTTP client for the balancer's statistics and metrics.
     pub(super) stats: Browser,
     pub(super) stats_address: String,
     _cluster: Cluster,
@@ -167,9 +173,9 @@ async fn services_get_the_requests_for_their_paths() {
         .announce("services/loop/1", announcement(&fixture.address, "/loop"))
         .await;
     fixture.wait_for_response("/loop", 503, "").await;
-    let secure = storefront.replace("http:", "https:");
+    let https_url = storefront.replace("http:", "https:");
     fixture
-        .announce("services/secure/1", announcement(&secure, "/secure"))
+        .announce("services/secure/1", announcement(&https_url, "/secure"))
         .await;
     fixture.wait_for_response("/secure", 503, "").await;
     fixture
@@ -179,17 +185,19 @@ async fn services_get_the_requests_for_their_paths() {
         .wait_for_response("/secure", 200, "storefront")
         .await;
 
-    // A service can announce a shorter timeout than the balancer's, which is longer than the
-    // browser waits. This one accepts connections and never responds.
-    let hanging = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = hanging.local_addr().unwrap();
-    let slow = format!(r#"{{"address":"http://{address}","path":"/slow","timeout":"100ms"}}"#);
-    fixture.announce("services/slow/1", slow).await;
+    // This service never responds. The browser would give up before the balancer's default timeout,
+    // so a 504 proves that the announced timeout applies.
+    let silent_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = silent_listener.local_addr().unwrap();
+    let slow_announcement =
+        format!(r#"{{"address":"http://{address}","path":"/slow","timeout":"100ms"}}"#);
+    fixture.announce("services/slow/1", slow_announcement).await;
     fixture.wait_for_response("/slow", 504, "").await;
 
     let (_, metrics) = fixture.stats.page("/metrics").await.unwrap();
-    let usable = r#"quorate_lb_usable_backends{pool="web",service="storefront",route="/"} 1"#;
-    assert!(metrics.contains(usable), "{metrics}");
+    let expected_metric =
+        r#"quorate_lb_usable_backends{pool="web",service="storefront",route="/"} 1"#;
+    assert!(metrics.contains(expected_metric), "{metrics}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -258,6 +266,7 @@ async fn mistakes_in_announcements_are_explained() {
     fixture.wait_for_response("/admin", 200, "admin").await;
 
     let log = fixture.balancer.log();
+    // The misspelled `paths` is logged once, although two instances have it.
     assert_eq!(
         log.matches("of an announcement has no effect").count(),
         1,

@@ -1,7 +1,8 @@
 //! `quorate salvage` on the directories of real nodes, and clusters that are restored from its
 //! backups.
 //!
-//! The command creates a backup from the readable parts of a damaged data directory.
+//! The command creates a backup from the readable parts of a damaged data directory. Its JSON
+//! report lists under `doubtful` the keys that may be out of date or deleted.
 
 mod incomplete;
 mod permissions;
@@ -25,6 +26,7 @@ use tempfile::TempDir;
 const EXIT_COMPLETE: i32 = 0;
 const EXIT_PARTIAL: i32 = 3;
 
+const NO_FLAGS: &str = "";
 const LOGIN_FLAG: &str = "--user root:secret";
 const ENABLE_AUTH: [&str; 4] = [
     "user add root:secret",
@@ -33,7 +35,7 @@ const ENABLE_AUTH: [&str; 4] = [
     "auth enable",
 ];
 
-/// A folder, and the addresses of the one node that runs in it at a time.
+/// A temporary directory, and the URLs for a node in it. Only one node runs at a time.
 struct Fixture {
     dir: TempDir,
     client_url: String,
@@ -67,8 +69,8 @@ impl Fixture {
         node
     }
 
-    /// Runs `quorate LINE` in the folder, whether it succeeds or not.
-    fn output(&self, line: &str) -> Finished {
+    /// Runs `quorate LINE` in the fixture's directory, without checking its exit status.
+    fn run_unchecked(&self, line: &str) -> Finished {
         let mut command = quorate();
         command
             .args(line.split(' '))
@@ -79,14 +81,15 @@ impl Fixture {
         command.run()
     }
 
+    /// Runs `quorate LINE`, which must succeed, and returns its standard output.
     #[track_caller]
     fn run(&self, line: &str) -> String {
-        self.output(line).assert_success()
+        self.run_unchecked(line).assert_success()
     }
 
     #[track_caller]
     fn assert_fails(&self, line: &str, expected_error: &str) {
-        let output = self.output(line);
+        let output = self.run_unchecked(line);
         assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
         assert!(
             String::from_utf8_lossy(&output.stderr).contains(expected_error),
@@ -94,12 +97,12 @@ impl Fixture {
         );
     }
 
-    /// Writes `out.db`, checks the exit code and that nothing else has changed, and returns the
-    /// report.
+    /// Runs `quorate salvage LINE`, and returns its JSON report. Checks the exit code, and that the
+    /// command changed no existing file. The backup is then stored as `out.db`.
     #[track_caller]
     fn salvage(&self, line: &str, expected_code: i32) -> Value {
         let before = list_files(self.dir.path());
-        let output = self.output(&format!("salvage {line} --to new.db -w json"));
+        let output = self.run_unchecked(&format!("salvage {line} --to new.db -w json"));
         assert_eq!(
             output.status.code(),
             Some(expected_code),
@@ -116,13 +119,13 @@ impl Fixture {
     /// Restores `out.db` into a data directory, and starts a node on it.
     async fn restore(&self, data_dir: &str) -> Process {
         self.run(&format!("snapshot restore out.db --data-dir {data_dir}"));
-        self.start(data_dir, "").await
+        self.start(data_dir, NO_FLAGS).await
     }
 
-    /// A node in `data` whose first keys and users are not in its log, because they come from a
-    /// backup.
-    async fn start_with_short_log(&self, commands: &[&str]) -> Process {
-        let mut first = self.start("first", "").await;
+    /// Runs `commands` on a first node, and restores its data into a new node in `data`. The
+    /// effects of the commands are thus in the new node's store, but not in its log.
+    async fn start_restored_after(&self, commands: &[&str]) -> Process {
+        let mut first = self.start("first", NO_FLAGS).await;
         for command in commands {
             self.run(command);
         }
@@ -174,7 +177,7 @@ fn list_files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
 async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
     let fixture = Fixture::new();
     let mut node = fixture
-        .start_with_short_log(&[&["put k1 1", "put k2 2 --ttl 1h"], &ENABLE_AUTH[..]].concat())
+        .start_restored_after(&[&["put k1 1", "put k2 2 --ttl 1h"], &ENABLE_AUTH[..]].concat())
         .await;
     fixture.run(&format!("put k1 later {LOGIN_FLAG}"));
 
@@ -187,13 +190,17 @@ async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
         (history["revisions"].clone(), texts)
     };
     let before = read_state();
-    assert!(before.0.to_string().contains("root"), "{before:?}");
+    // The history records root as the author of the last write.
+    let (revisions, _) = &before;
+    assert!(revisions.to_string().contains("root"), "{before:?}");
 
     fixture.assert_fails("salvage data --to new.db", "in use");
     node.kill();
     fixture.assert_fails("salvage data --to out.db", "exists already");
     fixture.assert_fails("salvage data --to data/new.db", "must not change");
 
+    // A node moves a damaged store aside under such a name. Salvage must find it, and must not need
+    // any of the metadata files that are removed here.
     fixture.rename("data/store", "data/store.damaged-1");
     for path_part in ["identity.", "LOCK", "CURRENT", "MANIFEST"] {
         fixture.remove_files(path_part);
@@ -218,7 +225,8 @@ async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
 
     let _node = fixture.restore("restored").await;
     assert_eq!(read_state(), before);
-    assert!(!fixture.output("get k1").status.success());
+    // Authentication is still enabled.
+    assert!(!fixture.run_unchecked("get k1").status.success());
 }
 
 #[tokio::test]
@@ -275,7 +283,7 @@ async fn the_log_of_another_member_is_refused() {
 #[tokio::test]
 async fn salvage_without_users_requires_the_without_auth_flag() {
     let fixture = Fixture::new();
-    let mut node = fixture.start_with_short_log(&ENABLE_AUTH).await;
+    let mut node = fixture.start_restored_after(&ENABLE_AUTH).await;
     fixture.run(&format!("put a 1 {LOGIN_FLAG}"));
     node.kill();
 
@@ -283,6 +291,7 @@ async fn salvage_without_users_requires_the_without_auth_flag() {
     fixture.assert_fails("salvage data --to new.db", "--without-auth");
     let report = fixture.salvage("data --without-auth", EXIT_PARTIAL);
     assert_eq!(report["missing_entries"], json!([{"first": 0, "last": 0}]));
+    // `YQ==` is the key `a` in base64.
     assert_eq!(report["doubtful"], json!(["YQ=="]));
 
     let _node = fixture.restore("restored").await;
@@ -294,14 +303,14 @@ async fn salvage_enables_authentication_if_the_lost_log_may_have_enabled_it() {
     let fixture = Fixture::new();
     // Runs every step of `ENABLE_AUTH` except for `auth enable` itself.
     fixture
-        .start_with_short_log(&[&["put a 1"], &ENABLE_AUTH[..3]].concat())
+        .start_restored_after(&[&["put a 1"], &ENABLE_AUTH[..3]].concat())
         .await
         .kill();
     fixture.remove_files("wal/");
     fixture.salvage("data", EXIT_PARTIAL);
 
     let _node = fixture.restore("restored").await;
-    assert!(!fixture.output("get a").status.success());
+    assert!(!fixture.run_unchecked("get a").status.success());
     assert_eq!(fixture.run(&format!("get a {LOGIN_FLAG}")), "a\n1\n");
 }
 
@@ -314,13 +323,13 @@ async fn recover_changes_nothing_and_names_salvage_for_lost_values() {
         .map(|number| (number * number).to_string())
         .collect();
     let mut node = fixture
-        .start_with_short_log(&[&format!("put large {large}")])
+        .start_restored_after(&[&format!("put large {large}")])
         .await;
     fixture.run("put a 1");
     node.kill();
 
     let before = list_files(&fixture.path("data"));
-    let output = fixture.output("recover data");
+    let output = fixture.run_unchecked("recover data");
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("applied up to"),
         "{output:?}"

@@ -22,6 +22,7 @@ impl BalancerFixture {
             .await;
     }
 
+    /// The balancer's statistics for each pool, which is the set of backends for one route.
     async fn pools(&self) -> Result<Vec<Value>, String> {
         let (_, json) = self.stats.page("/stats.json").await?;
         let mut stats: Value = serde_json::from_str(&json).unwrap();
@@ -56,8 +57,14 @@ async fn health_checks_use_the_announced_protocol_and_path() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = BalancerFixture::start(dir.path());
     let first_port = free_ports(6);
-    let [uvicorn, hypercorn, serving, stopping, plain, unreachable] =
-        [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset));
+    let [
+        uvicorn,
+        hypercorn,
+        serving,
+        not_serving,
+        no_health_service,
+        unreachable,
+    ] = [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset));
 
     // With -B, Python writes nothing beside the scripts.
     let start_python = |name: &str, args: &[&str]| {
@@ -95,14 +102,14 @@ async fn health_checks_use_the_announced_protocol_and_path() {
             &[
                 &format!("{SCRIPTS_DIR}/grpc_servers.py"),
                 &serving,
-                &stopping,
-                &plain,
+                &not_serving,
+                &no_health_service,
             ],
         ),
     ];
 
-    // Each line changes the same announcement.
-    for (address, protocol, health, state, text) in [
+    // Each case replaces the same announcement. An empty health path selects the default check.
+    for (address, protocol, health_path, state, check_text) in [
         (&uvicorn, "http", "", "up", "responds: /readyz 400"),
         (
             &uvicorn,
@@ -115,9 +122,9 @@ async fn health_checks_use_the_announced_protocol_and_path() {
         (&uvicorn, "http2", "/up", "down", "no HTTP/2 response"),
         (&hypercorn, "http2", "/up", "up", "/up 200"),
         (&serving, "grpc", "", "up", "gRPC SERVING"),
-        (&stopping, "grpc", "", "down", "gRPC NOT_SERVING"),
+        (&not_serving, "grpc", "", "down", "gRPC NOT_SERVING"),
         (
-            &plain,
+            &no_health_service,
             "grpc",
             "",
             "up",
@@ -132,9 +139,11 @@ async fn health_checks_use_the_announced_protocol_and_path() {
         ),
     ] {
         let value =
-            json!({"address": address, "path": "/", "protocol": protocol, "health": health});
+            json!({"address": address, "path": "/", "protocol": protocol, "health": health_path});
         fixture.announce_json("site/1", value).await;
-        fixture.wait_for_health_check("site", state, text).await;
+        fixture
+            .wait_for_health_check("site", state, check_text)
+            .await;
     }
 }
 
@@ -143,8 +152,8 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = BalancerFixture::start(dir.path());
 
-    let received = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&received);
+    let request_count = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&request_count);
     let service =
         axum::Router::new().fallback(async move || counter.fetch_add(1, SeqCst).to_string());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -173,8 +182,8 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
 
     // Separate checks for each path would have taken at least three requests per path.
     assert!(
-        received.load(SeqCst) < 3 * paths.len() as u64,
-        "{received:?}"
+        request_count.load(SeqCst) < 3 * paths.len() as u64,
+        "{request_count:?}"
     );
 }
 
@@ -191,8 +200,9 @@ async fn every_rejection_is_listed_and_logged_once() {
         .await;
     fixture.wait_for_response("/", 200, "shop").await;
 
-    // A label of more than 63 bytes is refused without a question to a name server.
-    let unknown = "a".repeat(64);
+    // A DNS label of more than 63 bytes fails to resolve without a query to a name server.
+    let unresolvable_host = "a".repeat(64);
+    // Each case has the service's name, its announcement, and the reason for the rejection.
     let invalid_announcements = [
         (
             "late",
@@ -211,7 +221,7 @@ async fn every_rejection_is_listed_and_logged_once() {
         ),
         (
             "unknown",
-            json!({"address": unknown, "path": ["/d", "/e"]}),
+            json!({"address": unresolvable_host, "path": ["/d", "/e"]}),
             "cannot resolve the name",
         ),
         (
@@ -235,6 +245,7 @@ async fn every_rejection_is_listed_and_logged_once() {
 
     let wait_for_rejections = async |count: u64| {
         eventually("the rejections", || async {
+            // Pool 0 has the storage nodes. Pool 1 belongs to the HTTP port, and lists rejections.
             let rejected = fixture.pools().await?[1]["rejected_announcements"].clone();
             if rejected["count"] == count {
                 Ok(rejected)
@@ -245,7 +256,7 @@ async fn every_rejection_is_listed_and_logged_once() {
         .await
     };
 
-    // Once this has arrived, so has everything before it.
+    // The balancer sees announcements in order, so once it has this one, it has all earlier ones.
     fixture
         .announce_json("last/1", json!({"address": url, "path": "/last"}))
         .await;
@@ -296,8 +307,8 @@ async fn the_page_has_a_live_row_for_each_service() {
         .await;
     fixture.wait_for_response("/", 200, "1").await;
 
-    let has_scripts = true;
-    let browser = Browser::open(1280, has_scripts).await;
+    let (window_width, has_scripts) = (1280, true);
+    let browser = Browser::open(window_width, has_scripts).await;
     browser.go(&fixture.stats_address).await;
     browser
         .wait_for_element("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")
@@ -305,6 +316,7 @@ async fn the_page_has_a_live_row_for_each_service() {
     browser.wait_for_text("storefront-1").await;
     browser.tab_to("shop").await;
 
+    // The open page shows changes without a reload, escapes HTML, and keeps the keyboard focus.
     fixture
         .announce_json("shop/a", instance(&first, "renamed"))
         .await;
@@ -348,7 +360,9 @@ async fn the_page_has_a_live_row_for_each_service() {
         "shop"
     );
 
-    browser.resize(360, 700).await;
+    // The page fits a phone without horizontal scrolling.
+    let (phone_width, phone_height) = (360, 700);
+    browser.resize(phone_width, phone_height).await;
     assert_eq!(
         browser
             .run("return document.documentElement.scrollWidth <= 360")
@@ -356,6 +370,7 @@ async fn the_page_has_a_live_row_for_each_service() {
         true
     );
 
+    // The page of a single service is updated too.
     browser.press("shop").await;
     browser
         .wait_for_element("//table[@class='paths']//th[code = '/cart']")

@@ -1,4 +1,4 @@
-//! Clients that list all members do not notice one that cannot serve them yet.
+//! Clients that have all members as endpoints see no errors while one of them is still starting.
 //!
 //! `oracle` locates the real etcd and etcdctl. `Launcher::prepare` creates a cluster without
 //! running it, so `start_again` is also a node's first start.
@@ -11,11 +11,12 @@ use quorate_oracle as oracle;
 /// Three members. The first one never catches up, because the leader cannot reach it.
 async fn start_cluster_with_unready_member() -> Cluster {
     let mut cluster = Launcher::new(3).prepare();
-    let metrics = format!("{}/metrics", cluster.urls()[0]);
+    let metrics_url = format!("{}/metrics", cluster.urls()[0]);
     cluster.nodes[1].start_again();
     cluster.nodes[2].start_again();
     cluster.ready().await;
 
+    // The first node listens on a different peer port than the one it advertises.
     let unready_node = &mut cluster.nodes[0];
     let args = &mut unready_node.program().arguments;
     let flag_index = args
@@ -25,7 +26,7 @@ async fn start_cluster_with_unready_member() -> Cluster {
     args[flag_index + 1] = format!("http://127.0.0.1:{}", free_ports(1));
 
     unready_node.start_again();
-    unready_node.until_ok(&metrics).await;
+    unready_node.until_ok(&metrics_url).await;
     cluster
 }
 
@@ -52,12 +53,12 @@ assert alone.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_without_retries_sees_no_errors_while_a_member_starts() {
-    let Some(library) = crate::clients::install_python_client() else {
+    let Some(library_dir) = crate::clients::install_python_client() else {
         return;
     };
 
     let cluster = start_cluster_with_unready_member().await;
-    let code = format!("import sys; sys.path.insert(0, {library:?})\n{NO_RETRY_CLIENT_SCRIPT}");
+    let code = format!("import sys; sys.path.insert(0, {library_dir:?})\n{NO_RETRY_CLIENT_SCRIPT}");
     Command::new("python3")
         .args(["-c", &code])
         .args(cluster.urls())
@@ -92,6 +93,7 @@ async fn clients_use_the_other_members_while_one_is_starting() {
     etcdctl(&endpoints[..1], "endpoint hashkv").await;
 
     let client = cluster.client();
+    // This project's client must not fail either, whichever endpoint it tries.
     for _ in &endpoints {
         put(&client, "a", "").await.unwrap();
     }

@@ -7,9 +7,10 @@ use std::{fs, path::Path, process::Command};
 
 use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate_path};
 
-/// A place for single nodes that are started one after the other.
+/// A directory and two ports for single-node clusters, which a test starts one after the other.
 struct TestHost {
     dir: tempfile::TempDir,
+    /// The client port. The next one is the peer port.
     port: u16,
 }
 
@@ -38,7 +39,7 @@ impl TestHost {
     }
 
     /// Repeats a request for the key `a` until it succeeds, and returns the body of the response.
-    async fn request(&self, method: reqwest::Method, value: &'static str) -> String {
+    async fn request_key(&self, method: reqwest::Method, value: &'static str) -> String {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let url = format!("http://127.0.0.1:{}/v1/kv/a", self.port);
         eventually(&url, || async {
@@ -56,13 +57,13 @@ impl TestHost {
     /// Starts a node, and writes a key.
     async fn start_and_put_key(&self, wal_dir: Option<&str>) -> Process {
         let node = self.start("data", wal_dir);
-        self.request(reqwest::Method::PUT, "kept").await;
+        self.request_key(reqwest::Method::PUT, "kept").await;
         node
     }
 
     async fn assert_starts_with_key(&self, wal_dir: Option<&str>) {
         let mut node = self.start("data", wal_dir);
-        assert_eq!(self.request(reqwest::Method::GET, "").await, "kept");
+        assert_eq!(self.request_key(reqwest::Method::GET, "").await, "kept");
         node.kill();
     }
 
@@ -82,7 +83,7 @@ impl TestHost {
     }
 }
 
-fn has_segment(dir: &Path) -> bool {
+fn has_first_log_segment(dir: &Path) -> bool {
     dir.join("0000000001.wal").is_file()
 }
 
@@ -105,14 +106,15 @@ async fn the_log_is_found_again_with_and_without_the_flag() {
     fs::write(&etcd_segment, "not ours").unwrap();
 
     host.start_and_put_key(Some("disk")).await.kill();
-    assert!(has_segment(&host.path("disk/quorate")));
+    assert!(has_first_log_segment(&host.path("disk/quorate")));
 
     host.assert_starts_with_key(Some("disk/")).await;
     host.assert_starts_with_key(None).await;
     assert_eq!(fs::read(etcd_segment).unwrap(), b"not ours");
 }
 
-/// Copying a log to `wal` would write through the link, possibly into the log of another survivor.
+/// In a copied data directory, `wal` still links to the original log. Copying a log to `wal` would
+/// therefore write through the link, possibly into the log of another member.
 #[tokio::test]
 async fn recover_says_to_replace_the_link_in_a_copied_directory() {
     let host = TestHost::new();
@@ -130,23 +132,32 @@ async fn recover_says_to_replace_the_link_in_a_copied_directory() {
         finished.text() + &finished.stderr_text()
     };
 
-    let shared = recover(&["data", "copy"]);
-    assert!(shared.contains("replace the link"), "{shared}");
+    let shared_log_output = recover(&["data", "copy"]);
+    assert!(
+        shared_log_output.contains("replace the link"),
+        "{shared_log_output}"
+    );
 
     fs::rename(host.path("disk"), host.path("elsewhere")).unwrap();
-    let missing = recover(&["copy"]);
-    assert!(missing.contains("replace the link"), "{missing}");
+    let missing_log_output = recover(&["copy"]);
+    assert!(
+        missing_log_output.contains("replace the link"),
+        "{missing_log_output}"
+    );
 
     fs::remove_file(host.path("copy/wal")).unwrap();
     copy_recursively(&host.path("elsewhere/quorate"), &host.path("copy/wal"));
-    let repaired = recover(&["copy"]);
-    assert!(repaired.contains("log up to entry"), "{repaired}");
+    let repaired_output = recover(&["copy"]);
+    assert!(
+        repaired_output.contains("log up to entry"),
+        "{repaired_output}"
+    );
 }
 
 #[tokio::test]
 async fn wal_dir_may_be_inside_the_data_directory() {
     // A `--wal-dir` in or below `data/wal` is on the log's disk already, so the log stays there.
-    for (wal_dir, log) in [
+    for (wal_dir, expected_log_dir) in [
         ("data/wal", "data/wal"),
         ("data/wal/n1", "data/wal"),
         ("data", "data/quorate"),
@@ -154,7 +165,10 @@ async fn wal_dir_may_be_inside_the_data_directory() {
     ] {
         let host = TestHost::new();
         host.start_and_put_key(Some(wal_dir)).await.kill();
-        assert!(has_segment(&host.path(log)), "{wal_dir}");
+        assert!(
+            has_first_log_segment(&host.path(expected_log_dir)),
+            "{wal_dir}"
+        );
         host.assert_starts_with_key(Some(wal_dir)).await;
     }
 }
@@ -208,7 +222,7 @@ async fn log_of_another_data_directory_is_rejected() {
 async fn a_data_directory_that_was_moved_keeps_its_log() {
     let host = TestHost::new();
     let mut node = host.start("first", Some("disk"));
-    host.request(reqwest::Method::PUT, "kept").await;
+    host.request_key(reqwest::Method::PUT, "kept").await;
     node.kill();
 
     fs::rename(host.path("first"), host.path("data")).unwrap();

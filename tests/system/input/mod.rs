@@ -1,5 +1,5 @@
-//! Files, variables and text as people write them: the same result as the clean form, or an error
-//! that names the cause.
+//! Tests of imperfect user input in files, variables and arguments. Each input must either have the
+//! same effect as its well-formed equivalent, or cause an error that names the problem.
 
 mod backups;
 mod capped;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::capped;
 use crate::etcdctl::target::Target;
 
-/// A node, and commands against it.
+/// A single node, and a working directory for the client commands that are run against it.
 struct TestNode {
     target: Target,
     dir: TempDir,
@@ -26,7 +26,7 @@ impl TestNode {
         }
     }
 
-    fn flags(&self) -> [String; 3] {
+    fn connection_flags(&self) -> [String; 3] {
         let endpoint = format!("--endpoints={}", self.target.endpoint());
         [
             endpoint,
@@ -36,7 +36,7 @@ impl TestNode {
     }
 
     fn run(&self, args: &[&str], input: impl Read + Send) -> Finished {
-        let flags = self.flags();
+        let flags = self.connection_flags();
         let flags = flags.each_ref().map(String::as_str);
         capped::run(self.dir.path(), &[&flags, args].concat(), input)
     }
@@ -44,12 +44,12 @@ impl TestNode {
     /// Starts a command, and leaves its standard input open.
     fn spawn(&self, args: &[&str], input: &[u8]) -> std::process::Child {
         let mut command = capped::command(self.dir.path(), args);
-        let mut child = command.args(self.flags()).spawn().unwrap();
+        let mut child = command.args(self.connection_flags()).spawn().unwrap();
         child.stdin.as_mut().unwrap().write_all(input).unwrap();
         child
     }
 
-    /// All keys and values, each on a line. Deletes them.
+    /// Deletes all keys, and returns them and their values, each on its own line.
     fn drain_keys(&self) -> String {
         let deleted = self.run(&["del", "", "--prefix", "--prev-kv"], io::empty());
         let output = deleted.assert_success();
@@ -58,7 +58,8 @@ impl TestNode {
     }
 }
 
-/// A text as Unix, Notepad and PowerShell save it.
+/// Encodes `text` as plain UTF-8, and as Windows programs save it: with a byte order mark and CRLF,
+/// in UTF-8 and in both byte orders of UTF-16.
 fn text_encodings(text: &str) -> [Vec<u8>; 4] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let little_endian = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -71,7 +72,8 @@ struct RepeatingReader(io::Cursor<String>);
 
 fn repeat_forever(line: &str) -> RepeatingReader {
     // A buffer of at least 64 KiB keeps the reads large.
-    RepeatingReader(io::Cursor::new(line.repeat(1 + (1 << 16) / line.len())))
+    let repetitions = 64 * 1024 / line.len() + 1;
+    RepeatingReader(io::Cursor::new(line.repeat(repetitions)))
 }
 
 impl Read for RepeatingReader {
@@ -185,6 +187,7 @@ async fn a_complete_transaction_runs_while_its_input_stays_open() {
     let node = TestNode::start().await;
     for command in [&["txn"][..], &["txn", "-i"]] {
         let mut child = node.spawn(command, b"\nput a 1\n\n\n");
+        // `wait` would close standard input, so take it out of the child first.
         let _stdin = child.stdin.take();
         assert!(child.wait().unwrap().success());
         assert_eq!(node.drain_keys(), "a\n1\n");
@@ -266,6 +269,7 @@ async fn value_that_cannot_be_passed_to_a_child_process_is_reported() {
     );
     assert_eq!(output.stdout, b"\"\\x00\"\n");
 
+    // The error says how to resume the watch after that event.
     let line = &b"watch k --rev=3 -- true\n"[..];
     node.run(&["watch", "-i"], line)
         .assert_failure(1, "--rev 4 after it");

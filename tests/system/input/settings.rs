@@ -1,4 +1,4 @@
-//! Configuration files and variables.
+//! Settings in configuration files and environment variables, with typos and stray characters.
 
 use std::{
     fs,
@@ -7,6 +7,12 @@ use std::{
 
 use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
 use tempfile::TempDir;
+
+/// The output of a client command.
+struct ClientOutput {
+    stdout: String,
+    stderr: String,
+}
 
 /// The working directory and the ports of a node.
 struct TestHost {
@@ -81,9 +87,9 @@ impl TestHost {
         .await;
     }
 
-    /// What a client command that succeeds prints to standard output and error. Its variables have
-    /// stray quotes, commas and carriage returns on purpose.
-    fn run_client(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
+    /// Runs a client command, which must succeed. Its variables have stray quotes, commas and
+    /// carriage returns on purpose.
+    fn run_client(&self, variables: &[(&str, &str)], arguments: &[&str]) -> ClientOutput {
         let output = quorate()
             .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client_url))
             .env("ETCDCTL_COMMAND_TIMEOUT", "60s\r")
@@ -92,20 +98,23 @@ impl TestHost {
             .run();
         assert!(output.status.success(), "{output:?}");
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        (text(output.stdout), text(output.stderr))
+        ClientOutput {
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 
-    /// Runs a node for one command, and returns its output.
+    /// Starts a node, runs one client command, and kills the node. Returns the command's output.
     async fn start_node_and_run(&self, variables: &[&str], arguments: &[&str]) -> String {
         let mut node = self.start_node(variables);
         self.wait_until_ready(&mut node).await;
-        let output = self.run_client(&[], arguments).0;
+        let output = self.run_client(&[], arguments).stdout;
         node.kill();
         output
     }
 }
 
-/// The log of a program that must reject its settings.
+/// Waits for `program` to exit with the code of a usage error, and returns its log.
 async fn expect_rejection(mut program: Process) -> String {
     let status = program.wait_for_exit(DEADLINE).await;
     assert_eq!(status.code(), Some(2), "{}", program.log());
@@ -154,8 +163,10 @@ async fn existing_data_dir_with_stray_characters_is_not_abandoned() {
     host.start_node_and_run(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
         .await;
 
+    // The variable with stray characters still finds its directory. The clean variable is rejected,
+    // because the node would start with an empty store.
     let mut current_dir = host.path("data");
-    for (dir, written, corrected) in [
+    for (dir, stray_variable, clean_variable) in [
         ("n1\r.quorate", "ETCD_NAME=n1\r", "ETCD_NAME=n1"),
         ("\"data\"", "ETCD_DATA_DIR=\"data\"", "ETCD_DATA_DIR=data"),
         ("data\r", "ETCD_DATA_DIR=data\r", "ETCD_DATA_DIR=data"),
@@ -163,14 +174,15 @@ async fn existing_data_dir_with_stray_characters_is_not_abandoned() {
         fs::rename(&current_dir, host.path(dir)).unwrap();
         current_dir = host.path(dir);
         assert_eq!(
-            host.start_node_and_run(&[written], &GET_ARGS).await,
+            host.start_node_and_run(&[stray_variable], &GET_ARGS).await,
             "b\n",
             "{dir:?}"
         );
-        let log = expect_rejection(host.start_node(&[corrected])).await;
+        let log = expect_rejection(host.start_node(&[clean_variable])).await;
         assert!(log.contains(&format!("but {dir:?}")), "{log}");
     }
 
+    // If both directories have data, the node does not choose between them.
     fs::create_dir_all(host.path("data/wal")).unwrap();
     let log = expect_rejection(host.start_node(&["ETCD_DATA_DIR=data\r"])).await;
     assert!(
@@ -234,22 +246,22 @@ async fn env_file_from_windows_is_accepted_and_typos_are_reported() {
         ("ETCDCTL_API", "3"),
         ("ETCDCTL_WRITEOUT", "json"),
     ];
-    let stderr = host.run_client(&variables, &["put", "a", "'b' "]).1;
+    let stderr = host.run_client(&variables, &["put", "a", "'b' "]).stderr;
     assert_eq!(
         stderr,
         "warning: ETCDCTL_WRITEOUT has no effect (did you mean ETCDCTL_WRITE_OUT?)\n"
     );
 
     // Unlike the variables, an argument keeps its quotes and its trailing space.
-    let value = host.run_client(
+    let output = host.run_client(
         &[],
         &["get", "a", "--print-value-only=true", "--prefix=false"],
     );
-    assert_eq!(value.0, "'b' \n");
+    assert_eq!(output.stdout, "'b' \n");
 }
 
-/// What the files of API gateways, PostgreSQL clusters and installers of Kubernetes have, saved by
-/// Windows PowerShell.
+/// The settings are typical of etcd configurations for API gateways, PostgreSQL clusters and
+/// Kubernetes installers. The file is encoded as Windows PowerShell saves it.
 #[tokio::test]
 async fn config_file_with_commonly_recommended_settings_is_accepted() {
     let host = TestHost::new();
@@ -315,6 +327,7 @@ async fn invalid_setting_in_a_config_file_is_rejected() {
             "x: &auth {client-cert-auth: true}\nclient-transport-security: {<<: *auth, cert-file: c, key-file: k}",
             "--client-cert-auth needs --trusted-ca-file",
         ),
+        // `CANARY` stands for a secret, which the error must not quote.
         ("discovery-token: CANARY", "--discovery-token"),
     ] {
         let log = expect_rejection(host.start_with_config(settings, |text| text.into())).await;
@@ -328,6 +341,8 @@ async fn previously_ignored_setting_does_not_abandon_existing_data() {
     host.start_node_and_run(&["ETCD_NAME=n1"], &["put", "a", "kept"])
         .await;
 
+    // Each file selects another data directory through a YAML merge key or a key with capital
+    // letters, which earlier releases ignored.
     for settings in [
         "name: n1\nx: &disk {data-dir: new}\n<<: *disk",
         "name: n1\nData-Dir: new",
@@ -340,7 +355,7 @@ async fn previously_ignored_setting_does_not_abandon_existing_data() {
     let mut node =
         host.start_with_config("name: n1\n<<: {data-dir: n1.quorate}", |text| text.into());
     host.wait_until_ready(&mut node).await;
-    assert_eq!(host.run_client(&[], &GET_ARGS).0, "kept\n");
+    assert_eq!(host.run_client(&[], &GET_ARGS).stdout, "kept\n");
 }
 
 #[cfg(target_os = "linux")]

@@ -35,7 +35,7 @@ async fn fail_a_handshake(port: u16) {
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
-/// Checks that every line is an object with etcd's fields.
+/// Parses a log with one JSON object per line, and asserts that each has etcd's fields.
 fn parse_json_log(log: &str) -> Vec<Value> {
     let timestamp_pattern = regex::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$").unwrap();
     let caller_pattern = regex::Regex::new(r"^\w+/\w+\.rs:\d+$").unwrap();
@@ -83,12 +83,17 @@ async fn json_lines_go_to_all_outputs() {
     assert!(!log.contains("secret"), "{log}");
 
     let lines = parse_json_log(&log);
-    let failed = lines
+    let handshake_warning = lines
         .iter()
         .find(|line| line["msg"] == "TLS handshake failed")
         .expect(&log);
-    assert_eq!(failed["level"], "warn");
-    assert!(failed["client"].as_str().unwrap().starts_with("127.0.0.1:"));
+    assert_eq!(handshake_warning["level"], "warn");
+    assert!(
+        handshake_warning["client"]
+            .as_str()
+            .unwrap()
+            .starts_with("127.0.0.1:")
+    );
 }
 
 #[tokio::test]
@@ -139,11 +144,11 @@ async fn repeated_handshake_failures_are_rate_limited_in_the_log() {
         log.contains("it is suppressed for the rest of this minute"),
         "{log}"
     );
-    // With several threads, a line within the limit can be written after that notice, so only the
-    // total is certain.
-    let lines = log.matches("TLS handshake failed").count() as u64;
+    // Another thread may write a line after the notice about suppression, so the test checks only
+    // the number of lines. The limit applies again in each minute that the test takes.
+    let line_count = log.matches("TLS handshake failed").count() as u64;
     let minutes = 1 + started.elapsed().as_secs() / 60;
     let limit_per_minute = 20;
     let expected_lines = limit_per_minute..=limit_per_minute * minutes;
-    assert!(expected_lines.contains(&lines), "{log}");
+    assert!(expected_lines.contains(&line_count), "{log}");
 }

@@ -10,10 +10,10 @@ from http import HTTPStatus
 from urllib.parse import unquote
 
 # The balancer adds these, and HAProxy does not. Other tests check them.
-OWN_HEADERS = {"cdn-loop", "x-request-id", "via"}
+BALANCER_HEADERS = {"cdn-loop", "x-request-id", "via"}
 # How a request is delimited is each proxy's choice.
-FRAMING = {"connection", "content-length", "transfer-encoding"}
-TEXT = ("content-type", "text/plain")
+FRAMING_HEADERS = {"connection", "content-length", "transfer-encoding"}
+TEXT_CONTENT_TYPE = ("content-type", "text/plain")
 
 
 def truncated_body():
@@ -22,7 +22,7 @@ def truncated_body():
 
 
 def respond(method, target, headers, body):
-    """Returns the status, the headers and the parts of the body."""
+    """Returns the status, the headers and the parts of the body for /app/PAGE/ARGUMENT."""
     page, _, argument = unquote(target.partition("?")[0]).removeprefix("/app/").partition("/")
     if page == "status":
         return int(argument), [("location", "/app/elsewhere"), ("etag", '"1"')], []
@@ -36,29 +36,43 @@ def respond(method, target, headers, body):
             [b"ok"],
         )
     if page == "stream":
-        return 200, [TEXT], [f"line {number}\n".encode() for number in range(100)]
+        return 200, [TEXT_CONTENT_TYPE], [f"line {number}\n".encode() for number in range(100)]
     if page == "large":
+        part_count, part_bytes = 48, 64 * 1024
         return (
             200,
-            [TEXT, ("content-length", str(3 << 20))],
-            [bytes([number]) * (1 << 16) for number in range(48)],
+            [TEXT_CONTENT_TYPE, ("content-length", str(part_count * part_bytes))],
+            [bytes([number]) * part_bytes for number in range(part_count)],
         )
     if page == "gzip":
-        return 200, [TEXT, ("content-encoding", "gzip")], [gzip.compress(b"text " * 100, mtime=0)]
+        return (
+            200,
+            [TEXT_CONTENT_TYPE, ("content-encoding", "gzip")],
+            [gzip.compress(b"text " * 100, mtime=0)],
+        )
     if page == "range":
-        return 206, [TEXT, ("content-range", "bytes 2-4/10"), ("content-length", "3")], [b"234"]
+        return (
+            206,
+            [TEXT_CONTENT_TYPE, ("content-range", "bytes 2-4/10"), ("content-length", "3")],
+            [b"234"],
+        )
     if page == "broken":
         # The argument is a length to announce. Without one, the response is a stream.
-        return 200, [TEXT, ("content-length", argument)] if argument else [TEXT], truncated_body()
+        return (
+            200,
+            [TEXT_CONTENT_TYPE, ("content-length", argument)] if argument else [TEXT_CONTENT_TYPE],
+            truncated_body(),
+        )
 
-    seen = {}
+    # Any other page describes the request.
+    received_headers = {}
     for name, value in headers:
-        if name not in OWN_HEADERS | FRAMING:
-            seen.setdefault(name, []).append(value)
+        if name not in BALANCER_HEADERS | FRAMING_HEADERS:
+            received_headers.setdefault(name, []).append(value)
     request = {
         "method": method,
         "target": target,
-        "headers": seen,
+        "headers": received_headers,
         "body": [len(body), hashlib.sha256(body).hexdigest()[:16]],
     }
     return 200, [("content-type", "application/json")], [json.dumps(request).encode()]
@@ -66,7 +80,7 @@ def respond(method, target, headers, body):
 
 def wsgi(environ, start_response):
     headers = [
-        (name[5:].lower().replace("_", "-"), value)
+        (name.removeprefix("HTTP_").lower().replace("_", "-"), value)
         for name, value in environ.items()
         if name.startswith("HTTP_")
     ]
@@ -113,7 +127,8 @@ async def echo_websocket(scope, receive, send):
         await send({"type": "websocket.close"})
         return
 
-    await send({"type": "websocket.accept", "subprotocol": (scope["subprotocols"] or [None])[-1]})
+    last_subprotocol = scope["subprotocols"][-1] if scope["subprotocols"] else None
+    await send({"type": "websocket.accept", "subprotocol": last_subprotocol})
     await send(
         {
             "type": "websocket.send",

@@ -17,10 +17,11 @@ import h2.exceptions
 TIMEOUT_SECONDS = 60
 HOST = "Host: shop.example:8080"
 CHUNKED = "Transfer-Encoding: chunked"
+# Two chunks and the final empty one, without the blank line that ends the body.
 CHUNKS = b"3\r\none\r\n3;note=1\r\ntwo\r\n0\r\n"
-LARGE = bytes(range(256)) * 12_000
+LARGE_BODY = bytes(range(256)) * 12_000
 # Headers that differ each time or between connections, and those that only the balancer adds.
-UNCOMPARED = {
+IGNORED_HEADERS = {
     "date",
     "connection",
     "keep-alive",
@@ -35,12 +36,12 @@ def connect():
     return socket.create_connection(("127.0.0.1", int(sys.argv[1])), TIMEOUT_SECONDS)
 
 
-def message(line, *headers, body=b"", version="1.1"):
+def encode_request(line, *headers, body=b"", version="1.1"):
     return "\r\n".join([f"{line} HTTP/{version}", *headers, "", ""]).encode("latin-1") + body
 
 
-def message_with_length(line, body, *headers):
-    return message(line, HOST, f"Content-Length: {len(body)}", *headers, body=body)
+def encode_with_length(line, body, *headers):
+    return encode_request(line, HOST, f"Content-Length: {len(body)}", *headers, body=body)
 
 
 def describe(status, headers, body):
@@ -50,15 +51,15 @@ def describe(status, headers, body):
     if "server" not in dict(headers):
         return f"the proxy responds with {status}"
 
-    shown = {}
+    compared_headers = {}
     for name, value in headers:
-        if name not in UNCOMPARED:
-            shown.setdefault(name, []).append(value)
+        if name not in IGNORED_HEADERS:
+            compared_headers.setdefault(name, []).append(value)
 
     is_json = body and ("content-type", "application/json") in headers
     return {
         "status": status,
-        "headers": shown,
+        "headers": compared_headers,
         "body": json.loads(body) if is_json else [len(body), hashlib.sha256(body).hexdigest()[:16]],
     }
 
@@ -82,7 +83,7 @@ class ResponseReader:
     def close(self):
         pass
 
-    def next(self, method="GET"):
+    def read_response(self, method="GET"):
         try:
             response = HTTPResponse(self, method=method)
             response.begin()
@@ -91,40 +92,42 @@ class ResponseReader:
             return "incomplete"
 
 
-def ask(*requests):
+def send(*requests):
     """Pipelines requests on one connection. Returns a list of responses, or the only one."""
     with connect() as connection:
         connection.sendall(b"".join(requests))
-        responses = ResponseReader(connection)
-        answers = [responses.next(request.split()[0].decode()) for request in requests]
-        return answers if len(answers) > 1 else answers[0]
+        reader = ResponseReader(connection)
+        responses = [reader.read_response(request.split()[0].decode()) for request in requests]
+        return responses if len(responses) > 1 else responses[0]
 
 
-def expect_continue():
+def post_with_expect_continue():
     """Returns the interim status, and the length and hash of the body that the app received."""
     with connect() as connection:
         connection.sendall(
-            message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue")
+            encode_request("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue")
         )
 
-        responses = ResponseReader(connection)
-        interim = responses.readline().split()[1].decode()
-        while responses.readline().strip():
+        reader = ResponseReader(connection)
+        interim_status = reader.readline().split()[1].decode()
+        # Skip the headers of the interim response.
+        while reader.readline().strip():
             pass
 
         connection.sendall(b"body")
-        return [interim, responses.next()["body"]["body"]]
+        received_request = reader.read_response()["body"]
+        return [interim_status, received_request["body"]]
 
 
-def length_of_head():
+def content_length_of_head_response():
     with connect() as connection:
-        connection.sendall(message("HEAD /app/large", HOST))
+        connection.sendall(encode_request("HEAD /app/large", HOST))
         response = HTTPResponse(connection, method="HEAD")
         response.begin()
         return response.getheader("content-length")
 
 
-def events_of(client, data):
+def decode_http2_events(client, data):
     """Decodes HTTP/2. A closed socket or a body of the wrong length ends the connection."""
     try:
         return client.receive_data(data) if data else [h2.events.ConnectionTerminated()]
@@ -132,53 +135,58 @@ def events_of(client, data):
         return [h2.events.ConnectionTerminated()]
 
 
-def ask_http2(method, path, *headers, body=b""):
+def send_http2(method, path, *headers, body=b""):
     client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
     client.initiate_connection()
-    pseudo = [
+    pseudo_headers = [
         (":method", method),
         (":scheme", "http"),
         (":authority", "shop.example:8080"),
         (":path", path),
     ]
-    client.send_headers(1, [*pseudo, *headers], end_stream=not body)
+    stream_id = 1
+    client.send_headers(stream_id, [*pseudo_headers, *headers], end_stream=not body)
     if body:
-        client.send_data(1, body, end_stream=True)
+        client.send_data(stream_id, body, end_stream=True)
 
-    head, received = [], b""
+    response_headers, response_body = [], b""
     with connect() as connection:
         while True:
             connection.sendall(client.data_to_send())
-            for event in events_of(client, connection.recv(1 << 16)):
+            for event in decode_http2_events(client, connection.recv(1 << 16)):
                 if isinstance(event, h2.events.ResponseReceived):
-                    head = event.headers
+                    response_headers = event.headers
                 elif isinstance(event, h2.events.DataReceived):
-                    received += event.data
-                    client.acknowledge_received_data(event.flow_controlled_length, 1)
+                    response_body += event.data
+                    client.acknowledge_received_data(event.flow_controlled_length, stream_id)
                 elif isinstance(event, h2.events.StreamEnded):
                     # The first header is :status.
-                    return describe(int(head[0][1]), head[1:], received)
+                    (_, status), *other_headers = response_headers
+                    return describe(int(status), other_headers, response_body)
                 elif isinstance(event, (h2.events.StreamReset, h2.events.ConnectionTerminated)):
                     return "incomplete"
 
 
 def get(target, *headers):
-    return ask(message(f"GET {target}", HOST, *headers))
+    return send(encode_request(f"GET {target}", HOST, *headers))
 
 
-def requests():
+def request_cases():
     for method in "GET", "HEAD", "OPTIONS", "DELETE", "POST", "PROPFIND":
-        yield f"{method} without a body", ask(message(f"{method} /app/echo", HOST))
+        yield f"{method} without a body", send(encode_request(f"{method} /app/echo", HOST))
     for method in "GET", "POST", "PUT", "PATCH":
-        yield f"{method} with a body", ask(message_with_length(f"{method} /app/echo", b"body"))
-    yield "an empty body", ask(message_with_length("POST /app/echo", b""))
-    yield "a large body", ask(message_with_length("PUT /app/echo", LARGE))
-    yield "a chunked body", ask(message("POST /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
+        yield f"{method} with a body", send(encode_with_length(f"{method} /app/echo", b"body"))
+    yield "an empty body", send(encode_with_length("POST /app/echo", b""))
+    yield "a large body", send(encode_with_length("PUT /app/echo", LARGE_BODY))
+    yield (
+        "a chunked body",
+        send(encode_request("POST /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n")),
+    )
     yield (
         "GET with a chunked body",
-        ask(message("GET /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n")),
+        send(encode_request("GET /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n")),
     )
-    yield "Expect", expect_continue()
+    yield "Expect", post_with_expect_continue()
     yield "a query", get("/app/echo?a=1&a=2&b=%2F+%20&c=../..&d[]=|")
     yield "encoded characters in the path", get("/app/echo/a%2Fb/%C3%A4%20;v=1/")
     yield "dots in names", get("/app/echo/.well-known/a..b/...")
@@ -207,64 +215,72 @@ def requests():
     )
     yield (
         "pipelining",
-        ask(
-            *(message_with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3))
+        send(
+            *(encode_with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3))
         ),
     )
-    yield "HTTP/1.0", ask(message("GET /app/echo", HOST, version="1.0"))
-    yield "HTTP/1.0 and a stream", ask(message("GET /app/stream", HOST, version="1.0"))
+    yield "HTTP/1.0", send(encode_request("GET /app/echo", HOST, version="1.0"))
+    yield "HTTP/1.0 and a stream", send(encode_request("GET /app/stream", HOST, version="1.0"))
 
 
-def responses():
+def response_cases():
     for status in 201, 204, 301, 304, 401, 404, 429, 503:
         # The second request shows that nothing of the first response was left on either connection.
         yield (
             f"status {status}",
-            ask(message(f"GET /app/status/{status}", HOST), message("GET /app/cookies", HOST)),
+            send(
+                encode_request(f"GET /app/status/{status}", HOST),
+                encode_request("GET /app/cookies", HOST),
+            ),
         )
     for page in "stream", "large", "gzip", "range":
         yield f"the page {page}", get(f"/app/{page}")
-    yield "HEAD tells the length", length_of_head()
+    yield "HEAD tells the length", content_length_of_head_response()
     yield "a stream that breaks off", get("/app/broken")
     yield "a body that is shorter than its length", get("/app/broken/100")
 
 
-def invalid_requests():
-    yield "no Host", ask(message("GET /app/echo"))
+def invalid_request_cases():
+    yield "no Host", send(encode_request("GET /app/echo"))
     yield "two hosts", get("/app/echo", "Host: other.example")
-    yield "two lengths", ask(message_with_length("POST /app/echo", b"body", "Content-Length: 3"))
+    yield "two lengths", send(encode_with_length("POST /app/echo", b"body", "Content-Length: 3"))
     yield (
         "a length with a sign",
-        ask(message("POST /app/echo", HOST, "Content-Length: +4", body=b"body")),
+        send(encode_request("POST /app/echo", HOST, "Content-Length: +4", body=b"body")),
     )
     yield (
         "a length and chunks",
-        ask(message("POST /app/echo", HOST, "Content-Length: 3", CHUNKED, body=CHUNKS + b"\r\n")),
+        send(
+            encode_request(
+                "POST /app/echo", HOST, "Content-Length: 3", CHUNKED, body=CHUNKS + b"\r\n"
+            )
+        ),
     )
     yield (
         "an unknown transfer coding",
-        ask(
-            message(
+        send(
+            encode_request(
                 "POST /app/echo", HOST, "Transfer-Encoding: rot13, chunked", body=CHUNKS + b"\r\n"
             )
         ),
     )
     yield (
         "an invalid chunk",
-        ask(message("POST /app/echo", HOST, CHUNKED, body=b"zz\r\none\r\n0\r\n\r\n")),
+        send(encode_request("POST /app/echo", HOST, CHUNKED, body=b"zz\r\none\r\n0\r\n\r\n")),
     )
     yield "a space before a colon", get("/app/echo", "X-Name : 1")
     yield "a zero byte in a header", get("/app/echo", "X-Name: a\0b")
     yield "a space in the target", get("/app/echo a")
 
 
-def over_http2():
-    yield "HTTP/2: GET", ask_http2("GET", "/app/echo?a=1")
-    yield "HTTP/2: POST", ask_http2("POST", "/app/echo", body=b"body")
-    yield "HTTP/2: cookies", ask_http2("GET", "/app/echo", ("cookie", "a=1"), ("cookie", "b=2"))
+def http2_cases():
+    yield "HTTP/2: GET", send_http2("GET", "/app/echo?a=1")
+    yield "HTTP/2: POST", send_http2("POST", "/app/echo", body=b"body")
+    yield "HTTP/2: cookies", send_http2("GET", "/app/echo", ("cookie", "a=1"), ("cookie", "b=2"))
     for page in "cookies", "stream", "large", "status/204", "broken", "broken/100":
-        yield f"HTTP/2: the page {page}", ask_http2("GET", f"/app/{page}")
+        yield f"HTTP/2: the page {page}", send_http2("GET", f"/app/{page}")
 
 
-GROUPS = (requests, responses, invalid_requests, over_http2)
-print(json.dumps({name: answer for group in GROUPS for name, answer in group()}))
+# Each group yields the name and the outcome of its cases.
+GROUPS = (request_cases, response_cases, invalid_request_cases, http2_cases)
+print(json.dumps({name: outcome for group in GROUPS for name, outcome in group()}))

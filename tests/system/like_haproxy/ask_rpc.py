@@ -16,15 +16,21 @@ channel = grpc.insecure_channel(
 )
 
 
-def unary(method, request=b"", **options):
+def call_unary(method, request=b"", **options):
+    """Calls a unary method, and returns the response and the call object."""
     return channel.unary_unary(f"/test.Peer/{method}").with_call(
         request, timeout=TIMEOUT_SECONDS, **options
     )
 
 
-def metadata():
+def unary_response(method, request=b"", **options):
+    response, _ = call_unary(method, request, **options)
+    return response
+
+
+def echo_metadata():
     """Returns a header of the response, and the trailers, which echo what the server received."""
-    _, call = unary(
+    _, call = call_unary(
         "Echo",
         metadata=[
             ("note", "a"),
@@ -36,7 +42,8 @@ def metadata():
     return [dict(call.initial_metadata())["first"], repr(call.trailing_metadata())]
 
 
-def server_stream():
+def read_server_stream():
+    """Returns the number of messages, and the error with which the server ends the stream."""
     numbers = []
     try:
         numbers.extend(channel.unary_stream("/test.Peer/Count")(b"1000", timeout=TIMEOUT_SECONDS))
@@ -44,24 +51,25 @@ def server_stream():
         return [len(numbers), error.code().name, error.details()]
 
 
-def conversation():
-    """Each message is only sent after the response to the one before it."""
+def exchange_messages():
+    """Sends each message of a bidirectional stream after the response to the previous one."""
     words = queue.Queue()
     responses = channel.stream_stream("/test.Peer/Upper")(
         iter(words.get, None), timeout=TIMEOUT_SECONDS
     )
 
-    heard = []
+    replies = []
     for word in b"one", b"two", b"three":
         words.put(word)
-        heard.append(next(responses).decode())
+        replies.append(next(responses).decode())
 
+    # None ends the request stream.
     words.put(None)
-    return [heard, list(responses), responses.code().name]
+    return [replies, list(responses), responses.code().name]
 
 
-def cancellation():
-    """Whether the server notices a cancellation, which it reports by creating the marker file."""
+def is_cancellation_noticed():
+    """Cancels a call. The server reports the cancellation by creating the marker file."""
     with tempfile.TemporaryDirectory() as folder:
         marker = Path(folder, "ended")
         call = channel.unary_stream("/test.Peer/Hang")(str(marker).encode())
@@ -74,7 +82,7 @@ def cancellation():
         return marker.exists()
 
 
-def outcome(call):
+def result_or_error(call):
     try:
         return call()
     except grpc.RpcError as error:
@@ -86,25 +94,25 @@ def outcome(call):
 
 
 # About 3 MB, which is below gRPC's default limit of 4 MiB for a message.
-LARGE = bytes(range(256)) * 12_000
+LARGE_MESSAGE = bytes(range(256)) * 12_000
 CALLS = {
     "calls on one connection, by server": lambda: sorted(
-        Counter(unary("Port")[0] for _ in range(20)).values()
+        Counter(unary_response("Port") for _ in range(20)).values()
     ),
-    "an empty message": lambda: unary("Echo")[0].decode(),
-    "a large message": lambda: unary("Echo", LARGE)[0] == LARGE,
+    "an empty message": lambda: unary_response("Echo").decode(),
+    "a large message": lambda: unary_response("Echo", LARGE_MESSAGE) == LARGE_MESSAGE,
     "a compressed message": lambda: (
-        unary("Echo", LARGE, compression=grpc.Compression.Gzip)[0] == LARGE
+        unary_response("Echo", LARGE_MESSAGE, compression=grpc.Compression.Gzip) == LARGE_MESSAGE
     ),
-    "metadata": metadata,
-    "a deadline": lambda: unary("HasDeadline")[0].decode(),
-    "an error": lambda: unary("Fail"),
-    "an unknown method": lambda: unary("Missing"),
-    "a stream from the server": server_stream,
+    "metadata": echo_metadata,
+    "a deadline": lambda: unary_response("HasDeadline").decode(),
+    "an error": lambda: call_unary("Fail"),
+    "an unknown method": lambda: call_unary("Missing"),
+    "a stream from the server": read_server_stream,
     "a stream from the client": lambda: len(
         channel.stream_unary("/test.Peer/Join")(iter([b"x" * 1000] * 500), timeout=TIMEOUT_SECONDS)
     ),
-    "a conversation": conversation,
-    "a cancellation reaches the server": cancellation,
+    "a conversation": exchange_messages,
+    "a cancellation reaches the server": is_cancellation_noticed,
 }
-print(json.dumps({name: outcome(call) for name, call in CALLS.items()}))
+print(json.dumps({name: result_or_error(call) for name, call in CALLS.items()}))

@@ -9,7 +9,7 @@ from websockets.sync.client import connect
 TIMEOUT_SECONDS = 60
 
 
-def outcome(action, path="chat", **options):
+def run_session(action, path="chat", **options):
     """Connects, and returns the server's first message and `action(socket)`, or else the error."""
     try:
         with connect(
@@ -26,7 +26,7 @@ def outcome(action, path="chat", **options):
         return str(error)
 
 
-def echoes(*messages):
+def echo_action(*messages):
     """Returns an action that sends each message, and reports whether it came back unchanged."""
 
     def action(socket):
@@ -40,12 +40,14 @@ def echoes(*messages):
 
 
 OUTCOMES = {
-    "text": outcome(echoes("größer", "")),
-    "a large message": outcome(echoes(bytes(range(256)) * 12_000), compression=None),
-    "compression": outcome(lambda socket: socket.response.headers.get("sec-websocket-extensions")),
-    "a subprotocol": outcome(lambda socket: socket.subprotocol, subprotocols=["one", "two"]),
-    "a ping": outcome(lambda socket: socket.ping().wait(TIMEOUT_SECONDS)),
-    "the server closes": outcome(echoes("bye")),
-    "the server refuses": outcome(echoes(), path="refused"),
+    "text": run_session(echo_action("größer", "")),
+    "a large message": run_session(echo_action(bytes(range(256)) * 12_000), compression=None),
+    "compression": run_session(
+        lambda socket: socket.response.headers.get("sec-websocket-extensions")
+    ),
+    "a subprotocol": run_session(lambda socket: socket.subprotocol, subprotocols=["one", "two"]),
+    "a ping": run_session(lambda socket: socket.ping().wait(TIMEOUT_SECONDS)),
+    "the server closes": run_session(echo_action("bye")),
+    "the server refuses": run_session(echo_action(), path="refused"),
 }
 print(json.dumps(OUTCOMES))

@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use proxies::{KnownDifference, Proxies, Service, TestEnv};
 
-/// Where the balancer deliberately does something else in front of HTTP/1.1 servers.
+/// The cases in which the balancer deliberately differs from HAProxy in front of HTTP/1.1 servers.
 const HTTP_DIFFERENCES: &[KnownDifference] = &[
-    // RFC 9110, 7.6.1. HAProxy passes these headers on.
+    // RFC 9110, section 7.6.1, requires a proxy to remove these headers. HAProxy forwards them.
     KnownDifference {
         case: "a header named in Connection",
         is_expected: |outcome| is_header_stripped(outcome, "x-hop"),
@@ -22,23 +22,25 @@ const HTTP_DIFFERENCES: &[KnownDifference] = &[
         case: "an offer of h2c",
         is_expected: |outcome| is_header_stripped(outcome, "upgrade"),
     },
-    // HAProxy 2.6 ends the stream as if it were complete.
+    // The page /app/broken aborts its response. HAProxy 2.6 ends the stream as if it were complete.
     KnownDifference {
         case: "HTTP/2: the page broken",
         is_expected: |outcome| outcome == "incomplete",
     },
-    // RFC 9112, 3.2, and nginx. HAProxy leaves it to the server.
+    // The balancer follows RFC 9112, section 3.2, as nginx does. HAProxy forwards the request.
     KnownDifference {
         case: "no Host",
         is_expected: |outcome| outcome == "the proxy responds with 400",
     },
-    // RFC 9112, 6.1, and nginx. HAProxy responds with 422.
+    // The balancer follows RFC 9112, section 6.1, as nginx does. HAProxy responds with 422.
     KnownDifference {
         case: "an unknown transfer coding",
         is_expected: |outcome| outcome == "the proxy responds with 501",
     },
 ];
 
+/// Whether the request reached the server without `header`. The response body lists the headers
+/// that the server received.
 fn is_header_stripped(outcome: &Value, header: &str) -> bool {
     let headers = outcome["body"]["headers"].as_object();
     headers.is_some_and(|headers| !headers.contains_key(header))
@@ -84,7 +86,7 @@ async fn balancer_matches_haproxy_with_grpc() {
     )
     .await;
 
-    // HAProxy now and then loses a cancellation, so only the balancer's outcome is checked.
+    // HAProxy occasionally loses a cancellation, so only the balancer's outcome is checked.
     let cancellation = KnownDifference {
         case: "a cancellation reaches the server",
         is_expected: |outcome| outcome == true,

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/like_haproxy");
 
-/// HAProxy only tells a server about the client if it is asked to.
+/// Unlike the balancer, HAProxy sets the `x-forwarded-*` headers only if it is configured to.
 const HAPROXY_CONFIG: &str = "
 defaults
   mode http
@@ -71,14 +71,14 @@ impl TestEnv {
     }
 }
 
-/// The ports of the servers.
+/// The protocol and the ports of the servers behind the proxies.
 #[derive(Clone, Copy)]
 pub(super) enum Service {
     Http(u16),
     Grpc([u16; 2]),
 }
 
-/// A case in which the balancer deliberately does something else than HAProxy.
+/// A case in which the balancer deliberately differs from HAProxy.
 pub(super) struct KnownDifference {
     pub(super) case: &'static str,
     /// Whether the balancer's outcome is the intended one.
@@ -93,9 +93,10 @@ pub(super) struct Proxies<'a> {
 }
 
 impl<'a> Proxies<'a> {
-    /// Starts both, and waits until they use all servers.
+    /// Starts HAProxy, the balancer, and a node in which the servers are registered for the
+    /// balancer. Waits until the proxies are ready.
     pub(super) async fn start(env: &'a TestEnv, service: Service) -> Proxies<'a> {
-        let (ports, path, protocol, options) = match service {
+        let (ports, path, protocol, haproxy_options) = match service {
             Service::Http(port) => (vec![port], "/app", "http", ""),
             Service::Grpc(ports) => (ports.to_vec(), "/test.Peer", "grpc", "proto h2"),
         };
@@ -107,7 +108,11 @@ impl<'a> Proxies<'a> {
         let mut config = format!("{HAPROXY_CONFIG}  bind 127.0.0.1:{haproxy_port}\n");
         for port in &ports {
             wait_until_listening(*port).await;
-            writeln!(config, "  server s{port} 127.0.0.1:{port} {options}").unwrap();
+            writeln!(
+                config,
+                "  server s{port} 127.0.0.1:{port} {haproxy_options}"
+            )
+            .unwrap();
             let value = json!({"address": format!("http://127.0.0.1:{port}"), "path": path, "protocol": protocol});
             put(&client, format!("services/app/{port}"), value.to_string())
                 .await
@@ -133,7 +138,8 @@ impl<'a> Proxies<'a> {
         }
     }
 
-    /// Runs a client against both, which prints the outcome of each of its cases.
+    /// Runs the Python module `client` against each proxy, and asserts that all its cases have the
+    /// same outcome, except for `differences`.
     pub(super) async fn compare(&self, client: &str, differences: &[KnownDifference]) {
         let from_haproxy = self.run_client(client, self.haproxy_port).await;
         let from_balancer = self.run_client(client, self.balancer_port).await;
@@ -159,11 +165,11 @@ impl<'a> Proxies<'a> {
         }
         assert!(report.is_empty(), "{client}:\n{report}");
 
-        let unknown = differences
+        let unmatched_difference = differences
             .iter()
             .find(|difference| !from_balancer.contains_key(difference.case));
         assert_eq!(
-            unknown.map(|difference| difference.case),
+            unmatched_difference.map(|difference| difference.case),
             None,
             "no such case"
         );

@@ -17,13 +17,15 @@ use kv_proto::etcdserverpb::{
 use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, grpc_frame};
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{RANGE, assert_served, put_of_size};
+use super::{NO_METADATA, RANGE, assert_served, put_of_size};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING_METRIC: &str = "quorate_requests_waiting_for_memory";
 /// Memory for reads, in bytes. Two single-value responses fill their lane, and two responses with
 /// all values fill the lane for lists.
 const READ_MEMORY_BYTES: usize = 2_000_000;
+/// An HTTP/2 flow control window that no response in these tests can fill.
+const LARGE_WINDOW_BYTES: u32 = 1 << 30;
 const VALUE_BYTES: usize = 800_000;
 const VALUE_COUNT: usize = 3;
 const LIST_BYTES: usize = VALUE_COUNT * VALUE_BYTES;
@@ -69,21 +71,21 @@ impl TestNode {
         }
     }
 
-    /// A connection that accepts this many bytes of each response before they are read.
+    /// Opens an HTTP/2 connection that accepts at most `window_bytes` of each unread response.
     async fn connect(&self, window_bytes: u32) -> SendRequest<Bytes> {
         let stream = TcpStream::connect(&self.address).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(window_bytes)
-            .initial_connection_window_size(1 << 30);
+            .initial_connection_window_size(LARGE_WINDOW_BYTES);
         let (sender, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
         sender
     }
 
     /// The sum of the metrics whose lines contain this text.
-    async fn metric(&self, text: &str) -> f64 {
+    async fn sum_metrics(&self, text: &str) -> f64 {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let page = http.get(format!("http://{}/metrics", self.address)).send();
         let page = page.await.unwrap().text().await.unwrap();
@@ -96,7 +98,7 @@ impl TestNode {
 
     async fn wait_for_queue_length(&self, description: &str, condition: impl Fn(f64) -> bool) {
         eventually_within(description, REQUEST_TIMEOUT, || async {
-            let waiting = self.metric(WAITING_METRIC).await;
+            let waiting = self.sum_metrics(WAITING_METRIC).await;
             if condition(waiting) {
                 Ok(())
             } else {
@@ -149,10 +151,12 @@ impl LargeRead {
         }
 
         let mut connection = connection.clone().ready().await.unwrap();
+        let end_of_stream = false;
         let (response, mut upload) = connection
-            .send_request(request.body(()).unwrap(), false)
+            .send_request(request.body(()).unwrap(), end_of_stream)
             .unwrap();
-        upload.send_data(self.body.clone(), true).unwrap();
+        let end_of_stream = true;
+        upload.send_data(self.body.clone(), end_of_stream).unwrap();
 
         let response = timeout(REQUEST_TIMEOUT, response)
             .await
@@ -165,7 +169,7 @@ impl LargeRead {
 
     /// Sends the request on a new connection, and checks that all values arrive.
     async fn assert_succeeds(&self, node: &TestNode) {
-        let mut body = self.send(&node.connect(1 << 30).await).await;
+        let mut body = self.send(&node.connect(LARGE_WINDOW_BYTES).await).await;
         let mut bytes = 0;
         while let Some(data) = body.data().await {
             bytes += data.expect(self.path).len();
@@ -178,6 +182,7 @@ impl LargeRead {
     }
 }
 
+/// A range over all keys with the prefix `big/`.
 fn list_request() -> RangeRequest {
     RangeRequest {
         key: "big/".into(),
@@ -198,15 +203,21 @@ fn txn_request(ops: Vec<Op>) -> TxnRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_that_exceed_the_memory_together_all_succeed_at_the_first_attempt() {
-    let node = TestNode::start(16_000_000).await;
+    let memory_bytes = 16_000_000;
+    let node = TestNode::start(memory_bytes).await;
     let read = LargeRead::grpc(RANGE, &list_request());
     join_all((0..30).map(|_| read.assert_succeeds(&node))).await;
-    let handled = node.metric(r#"grpc_code="OK",grpc_method="Range","#).await;
-    assert_eq!((handled, node.metric(WAITING_METRIC).await), (30.0, 0.0));
+    let successful_ranges = node
+        .sum_metrics(r#"grpc_code="OK",grpc_method="Range","#)
+        .await;
+    assert_eq!(
+        (successful_ranges, node.sum_metrics(WAITING_METRIC).await),
+        (30.0, 0.0)
+    );
 }
 
-/// Two responses that are not read take all memory. So the third request only gets its response
-/// once one of them is aborted.
+/// Sends `read` three times. The first two responses are not read and take all memory, so the node
+/// must abort one of them to serve the third.
 async fn assert_evicts_unread_response(read: LargeRead, window_bytes: u32) {
     let node = TestNode::start(READ_MEMORY_BYTES).await;
     let stalled_client = node.connect(window_bytes).await;
@@ -229,8 +240,8 @@ async fn assert_evicts_unread_response(read: LargeRead, window_bytes: u32) {
     assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
 }
 
-/// Waits until a response is aborted, without letting more of it through. Returns the reason of the
-/// HTTP/2 reset, or `None` if the response ends in another way.
+/// Waits until a response is aborted, without reopening its flow control window. Returns the reason
+/// of the HTTP/2 reset, or `None` if the response ends in another way.
 async fn wait_for_reset(mut body: RecvStream) -> Option<Reason> {
     loop {
         if let Err(error) = body.data().await? {
@@ -252,7 +263,7 @@ async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() 
     let small_window_bytes = 1000;
     let reads = [
         (LargeRead::grpc(RANGE, &list_request()), small_window_bytes),
-        // A response of which not even the first byte is accepted.
+        // With a window of 0, the node cannot send even the first byte.
         (through_tonic, 0),
         (
             LargeRead::grpc("/etcdserverpb.KV/RangeStream", &list_request()),
@@ -310,7 +321,7 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
     // request that queued behind all of these would time out.
     for _ in 0..500 {
         let mut call = stalled_client
-            .call(RANGE, grpc_frame(&list_request()), &[])
+            .call(RANGE, grpc_frame(&list_request()), NO_METADATA)
             .await;
         call.end();
         unread.push(call);
@@ -333,6 +344,7 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
         .assert_succeeds(&node)
         .await;
 
+    // A list that cannot get memory within its timeout of 50 ms fails with RESOURCE_EXHAUSTED (8).
     let mut short_timeout_call = stalled_client
         .call(
             RANGE,
@@ -344,7 +356,7 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
     let (grpc_status, _) = short_timeout_call.answer().await;
     assert_eq!(grpc_status, "8 etcdserver:%20too%20many%20requests");
     assert!(
-        node.metric(WAITING_METRIC).await > 0.0,
+        node.sum_metrics(WAITING_METRIC).await > 0.0,
         "the others did not have to wait for all of them"
     );
 

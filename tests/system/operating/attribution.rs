@@ -1,4 +1,5 @@
-//! `status` and `top` name the application that uses up a quota, and their commands work.
+//! `status` and `top` name the key prefix that uses up a quota. `status` prints each problem as a
+//! *finding* with a suggested command, which these tests run.
 
 use std::process::Command;
 
@@ -16,8 +17,8 @@ async fn wait_for_finding(url: &str, text: &str) -> String {
     .await
 }
 
-/// Waits for a finding, and runs its command in a shell.
-async fn run_remedy(url: &str, text: &str) -> String {
+/// Waits for a finding that contains `text`, runs its suggested command, and returns the output.
+async fn run_suggested_command(url: &str, text: &str) -> String {
     let finding = wait_for_finding(url, text).await;
     let start = finding.find(quorate_path()).expect(&finding);
     let line = finding[start..].lines().next().expect(&finding);
@@ -43,19 +44,20 @@ async fn full_store_is_attributed_to_history_and_then_to_current_data() {
     for _ in 0..16 {
         put(&client, "jobs/state", value.as_str()).await.unwrap();
     }
-    run_remedy(&url, r#"history, 100 % of it under the prefix "jobs/""#).await;
+    run_suggested_command(&url, r#"history, 100 % of it under the prefix "jobs/""#).await;
 
-    // The compaction has not changed the revision, but the cached sizes must be refreshed. Only the
-    // key `jobs/state` with its current value is left under `jobs/`.
-    let largest = client.usage().await.unwrap().largest;
-    assert_eq!(largest[0].prefix, "billing/");
-    assert_eq!((largest[1].bytes, largest[1].history_bytes), (50_010, 0));
+    // The suggested command compacts. That does not change the revision, but must refresh the
+    // cached sizes. `jobs/` now holds only the 10-byte key `jobs/state` and its current value.
+    let largest_prefixes = client.usage().await.unwrap().largest;
+    assert_eq!(largest_prefixes[0].prefix, "billing/");
+    let jobs = &largest_prefixes[1];
+    assert_eq!((jobs.bytes, jobs.history_bytes), (50_010, 0));
 
     // Fill the store again, with current data. The command must quote this prefix for the shell.
     for index in 0..15 {
         put_eventually(&client, &format!("it's/{index}"), &value).await;
     }
-    let keys = run_remedy(&url, r#"of it under the prefix "it's/""#).await;
+    let keys = run_suggested_command(&url, r#"of it under the prefix "it's/""#).await;
     assert!(keys.contains("it's/14"), "{keys}");
 }
 
@@ -85,12 +87,12 @@ async fn commands_of_prefix_quota_findings_make_room() {
         set_quota(&url, quota).await;
         put(&client, keys[3], value.as_str()).await.unwrap_err();
 
-        run_remedy(&url, &format!("{cause}. It has rejected writes")).await;
+        run_suggested_command(&url, &format!("{cause}. It has rejected writes")).await;
         put(&client, keys[3], value.as_str()).await.unwrap();
     }
 }
 
-/// Retries, because a new cluster needs a moment to enable quotas.
+/// Runs `quota set` with retries, because a new cluster needs a moment to enable quotas.
 async fn set_quota(url: &str, arguments: &str) {
     let line = format!("quota set {arguments}");
     eventually("a quota", || async {
@@ -110,14 +112,14 @@ async fn only_root_sees_the_prefix_at_its_quota() {
     enable_auth(&cluster).await;
 
     // A report omits the prefix even for root, because reports contain no user data.
-    for (line, shows_name) in [
+    for (line, shows_prefix) in [
         ("status --user root:secret", true),
         ("status -w json --user bob:secret", false),
         ("status --report /dev/stdout --user root:secret", false),
     ] {
         let output = run_client(&url, line).await.assert_success();
         assert!(output.contains("prefix-quota"), "{line}: {output}");
-        assert_eq!(output.contains("payroll"), shows_name, "{line}: {output}");
+        assert_eq!(output.contains("payroll"), shows_prefix, "{line}: {output}");
     }
 
     let top = run_client(&url, "top --once --user root:secret")

@@ -12,7 +12,8 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// The balancer has no user, so nodes with authentication tell it as little as possible.
+    /// Starts a balancer without credentials, so it must identify clusters that require
+    /// authentication from the information that they give to anonymous clients.
     fn start(cluster: &Cluster, seeds: &str) -> Balancer {
         let port = free_ports(2);
         let arguments = [
@@ -27,12 +28,14 @@ impl Balancer {
         Balancer { process, port }
     }
 
-    async fn run(&self, line: &str) -> String {
+    /// Runs a client command through the balancer, and returns its output.
+    async fn run_command(&self, line: &str) -> String {
         let endpoint = format!("127.0.0.1:{}", self.port);
         run_client(&endpoint, line).await.assert_success()
     }
 
-    /// Waits until all nodes of a cluster are in a state, and returns the statistics of the first.
+    /// Waits until the balancer reports `state` for all nodes of `cluster`, and returns its
+    /// statistics for the first.
     async fn wait_for_state(&self, cluster: &Cluster, state: &str) -> Value {
         let url = format!("http://127.0.0.1:{}/stats.json", self.port + 1);
         eventually(state, || async {
@@ -43,6 +46,7 @@ impl Balancer {
                 .map_err(|error| error.to_string())?;
             let stats: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
 
+            // The first pool contains the storage nodes.
             let mut backends = stats["pools"][0]["backends"].as_array().unwrap().clone();
             backends.retain(|backend| {
                 cluster
@@ -66,6 +70,7 @@ fn prepare_duplicate(cluster: &Cluster) -> Cluster {
     let mut duplicate = Launcher::new(1)
         .peer_urls([&cluster.members[0].peer_url])
         .prepare();
+    // The original member is bound to the advertised port, so the duplicate listens on another.
     let arguments = &mut duplicate.nodes[0].program().arguments;
     let flag_index = arguments
         .iter()
@@ -85,11 +90,14 @@ async fn a_copy_with_the_same_ids_gets_no_requests_even_while_the_served_cluster
         &format!("{},{}", duplicate.addresses(), cluster.addresses()),
     );
     balancer.wait_for_state(&cluster, "up").await;
-    balancer.run("put a 1 --user root:secret").await;
+    balancer.run_command("put a 1 --user root:secret").await;
 
     duplicate.start_all();
     balancer.wait_for_state(&duplicate, "wrong cluster").await;
-    assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
+    assert_eq!(
+        balancer.run_command("get a --user root:secret").await,
+        "a\n1\n"
+    );
     let served = balancer.wait_for_state(&cluster, "up").await;
     let excluded = balancer.wait_for_state(&duplicate, "wrong cluster").await;
     assert_eq!(excluded["requests"], 0);
@@ -101,7 +109,10 @@ async fn a_copy_with_the_same_ids_gets_no_requests_even_while_the_served_cluster
     balancer.wait_for_state(&cluster, "down").await;
     cluster.start_all();
     balancer.wait_for_state(&cluster, "up").await;
-    assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
+    assert_eq!(
+        balancer.run_command("get a --user root:secret").await,
+        "a\n1\n"
+    );
     assert_eq!(
         balancer.wait_for_state(&duplicate, "wrong cluster").await["requests"],
         0

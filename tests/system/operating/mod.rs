@@ -1,5 +1,5 @@
-//! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the
-//! runbooks.
+//! Tests the instructions in the operator's manual: setting up a cluster, recovering it, the
+//! PKCS#12 files that browsers import, and the runbooks of alerts.
 //!
 //! `recovery.sh` takes the kind of login, and then the procedures to run. A *restore drill* is a
 //! practice restore, a *fork* is a cluster whose members have diverging histories, and *salvage*
@@ -23,8 +23,8 @@ const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 const RUNBOOKS: &str = "docs/operating/runbooks.md";
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Whether `program` can be run. If not, the test is reported as skipped, and should return.
 fn is_installed(program: &'static str, version_arg: &str) -> bool {
-    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
     let need = Need {
         what: program,
         cure: "install it",
@@ -32,8 +32,8 @@ fn is_installed(program: &'static str, version_arg: &str) -> bool {
     need.is_met(Command::new(program).arg(version_arg).output().is_ok())
 }
 
-/// Runs a script from this directory in a temporary one, and returns its output. Its first argument
-/// is the first of four free ports, and `arguments` follow.
+/// Runs a script from `tests/system/operating` in a temporary directory, and returns its output.
+/// Its first argument is the first of four free ports, and `arguments` follow.
 async fn run_script(name: &str, arguments: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let bin_dir = quorate_dir();
@@ -137,16 +137,16 @@ fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
         |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
 
     run(quorate_path(), &["certs", ".", "--user", &users.join(",")]).assert_success();
-    // As in a directory of an earlier release.
+    // Earlier releases did not create these files, so a renewal must add them.
     for extension in ["p12", "password"] {
         fs::remove_file(dir.join(format!("user-j.doe.{extension}"))).unwrap();
     }
-    let renewed = run(quorate_path(), &["certs", "."]).assert_success();
+    let renewal_output = run(quorate_path(), &["certs", "."]).assert_success();
 
     for user in users {
         let file = format!("user-{user}.p12");
-        let password = format!("user-{user}.password");
-        for secret in [&file, &password] {
+        let password_file = format!("user-{user}.password");
+        for secret in [&file, &password_file] {
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
             // Only the owner has access.
             assert_eq!(mode & 0o077, 0, "{secret}");
@@ -159,7 +159,7 @@ fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
             )
         };
         assert!(!open("pass:").status.success());
-        let opened = open(&format!("file:{password}"));
+        let opened = open(&format!("file:{password_file}"));
         assert!(opened.status.success(), "{opened:?}");
         let contents = String::from_utf8_lossy(&opened.stdout);
         assert!(
@@ -167,12 +167,12 @@ fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
             "{contents}"
         );
 
-        // OpenSSL encodes a key in its own way.
+        // Let OpenSSL encode the key too, so that the two PEM texts can be compared.
         let key =
             run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
         assert!(contents.contains(&key));
         // The command does not print the password.
-        assert!(!renewed.contains(read(password).trim()));
+        assert!(!renewal_output.contains(read(password_file).trim()));
     }
 }
 

@@ -1,4 +1,4 @@
-//! `status` when operators need it most: without a leader, and with endpoints of two clusters.
+//! The `status` command during outages: without a leader, and with endpoints of two clusters.
 
 use std::process::Command;
 
@@ -67,6 +67,7 @@ async fn assert_only_shows_status(url: &str, token: &str) {
         .send()
         .await
         .unwrap();
+    // `hides_busiest` means that the busiest key prefixes are omitted from the status.
     assert!(
         report
             .text()
@@ -99,6 +100,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
     cluster.nodes[1].kill();
     wait_for_output(url, "status --user root:secret", "[no-leader]").await;
 
+    // The login also works on a node that has not had a leader since it started.
     cluster.nodes[0].terminate(DEADLINE).await;
     cluster.nodes[0].start_again();
     wait_for_output(url, "status --user root:secret", "[no-leader]").await;
@@ -115,6 +117,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
         .await
         .assert_failure(1, "user name is empty");
 
+    // A token that was issued without a leader gains no permissions when the leader returns.
     let token = diagnosis_token(url).await;
     cluster.nodes[1].start_again();
     cluster.ready().await;
@@ -148,10 +151,16 @@ async fn a_user_sees_what_a_forming_cluster_waits_for() {
     .await;
 }
 
-/// Checks that `status --check` reports an error for these endpoints, in either order.
-async fn assert_two_clusters(first: &str, second: &str, flags: &str, expected_text: &str) {
+/// Checks that `status --check` reports two clusters as an error (exit code 2), for both orders of
+/// the endpoints.
+async fn assert_reports_two_clusters(
+    first: &str,
+    second: &str,
+    extra_flags: &str,
+    expected_text: &str,
+) {
     for endpoints in [format!("{first},{second}"), format!("{second},{first}")] {
-        let output = run_client(&endpoints, format!("status --check {flags}").trim()).await;
+        let output = run_client(&endpoints, format!("status --check {extra_flags}").trim()).await;
         let text = output.text();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         assert!(
@@ -174,7 +183,7 @@ async fn endpoints_of_two_clusters_are_never_healthy() {
     let (first, second) = tokio::join!(start(), start());
     enable_auth(&second).await;
 
-    assert_two_clusters(
+    assert_reports_two_clusters(
         &first.endpoints(),
         &second.endpoints(),
         "--user root:secret",
@@ -236,13 +245,15 @@ async fn copied_or_wiped_node_with_the_same_ids_is_reported_as_another_cluster()
 
     cluster.nodes[0].start_again();
     cluster.ready().await;
-    assert_two_clusters(&cluster.endpoints(), &url, "", "same ID").await;
+    let extra_flags = "";
+    assert_reports_two_clusters(&cluster.endpoints(), &url, extra_flags, "same ID").await;
 
+    // With an empty data directory, the node derives the same IDs again.
     cluster.kill_all();
     cluster.wipe(0);
     cluster.nodes[0].start_again();
     cluster.ready().await;
-    assert_two_clusters(&cluster.endpoints(), &url, "", "same ID").await;
+    assert_reports_two_clusters(&cluster.endpoints(), &url, extra_flags, "same ID").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,10 @@
 //! Checks that what operators do has the same outcome with Quorate as with etcd.
 //!
-//! Each script in this directory follows a guide of etcd, or does what a tool does that installs
-//! it. It runs twice: with the real `etcd` and `etcdutl`, and with `quorate` under these names. The
-//! script states the outcome that both must reach: which machines serve, with which members, URLs
-//! and keys. So two equal failures do not pass. Intended differences are marked with
-//! `etcd_or_quorate` or `is_etcd`; `lib.sh` has these and the other functions.
+//! Each script in this directory follows one of etcd's guides, or imitates a tool that installs
+//! etcd. It runs twice: with the real `etcd` and `etcdutl`, and with `quorate` under these names.
+//! The script asserts the expected outcome (serving machines, members, URLs and keys) instead of
+//! comparing the runs, so it cannot pass by failing in the same way twice. Intended differences are
+//! marked with the shell functions `etcd_or_quorate` or `is_etcd` from `lib.sh`.
 //!
 //! The runs on etcd check the scripts and not the product, so they are in `scripts/test nightly`.
 //! After changing a script, run `cargo nextest run --workspace procedures::on_etcd::NAME`.
@@ -68,7 +68,7 @@ impl ProcedureRun {
     }
 }
 
-/// A `Need` is a prerequisite of a test, and its `cure` says how to meet it.
+/// Whether curl is installed. If not, the test is reported as skipped, and should return.
 fn has_curl() -> bool {
     let need = Need {
         what: "curl",
@@ -92,7 +92,8 @@ async fn assert_procedure_succeeds(procedure: &str, system: System) {
     );
 }
 
-/// Makes a test for each script and system.
+/// Defines two tests for each script name: `NAME` runs `NAME.sh` on Quorate, and `on_etcd::NAME`
+/// runs it on etcd.
 macro_rules! procedures {
     ($($procedure:ident,)*) => {
         procedures!(Quorate: $($procedure)*);

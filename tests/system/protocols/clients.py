@@ -14,18 +14,22 @@ import grpc
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
-WEB, NODES, STATS = sys.argv[1:]
+WEB_ADDRESS, CLIENT_ADDRESS, STATS_ADDRESS = sys.argv[1:]
 TIMEOUT_SECONDS = 60
-channel = grpc.insecure_channel(WEB, [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)])
+channel = grpc.insecure_channel(
+    WEB_ADDRESS, [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)]
+)
+
+Response = collections.namedtuple("Response", ["status", "body"])
 
 
-def ask(path, method="GET", body=None, headers=None, address=WEB):
+def http_request(path, method="GET", body=None, headers=None, address=WEB_ADDRESS):
     with contextlib.closing(
         http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
     ) as connection:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
-        return response.status, response.read()
+        return Response(response.status, response.read())
 
 
 def open_websocket(url):
@@ -40,22 +44,22 @@ def expect_rpc_error(call):
     raise AssertionError("the call succeeded")
 
 
-def metric(name):
+def sum_metric(name):
     """The sum of all series of one of the balancer's metrics, or None if there are none."""
-    lines = ask("/metrics", address=STATS)[1].decode().splitlines()
+    lines = http_request("/metrics", address=STATS_ADDRESS).body.decode().splitlines()
     values = [float(line.split()[-1]) for line in lines if f"_{name}{{" in line]
     return sum(values) if values else None
 
 
 def wait_for_metric(name, value):
     deadline = time.monotonic() + TIMEOUT_SECONDS
-    while (found := metric(name)) != value:
+    while (found := sum_metric(name)) != value:
         assert time.monotonic() < deadline, (name, found)
         time.sleep(0.05)
 
 
 def http1_clients_reach_an_http2_service():
-    status, body = ask(
+    status, body = http_request(
         "/app/page",
         headers={
             "Host": "shop.test",
@@ -64,48 +68,56 @@ def http1_clients_reach_an_http2_service():
             "X-Hop": "1",
         },
     )
-    seen = json.loads(body)
-    observed = (status, seen["version"], seen["host"], seen["x-forwarded-for"])
-    assert observed == (200, "2", "shop.test", "127.0.0.1"), seen
-    assert "x-hop" not in seen, seen
+    received = json.loads(body)
+    observed = (status, received["version"], received["host"], received["x-forwarded-for"])
+    assert observed == (200, "2", "shop.test", "127.0.0.1"), received
+    assert "x-hop" not in received, received
 
     # The balancer sends at most 60 KiB of headers to an HTTP/2 service.
-    statuses = [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)]
+    statuses = [
+        http_request("/app/page", headers={"X-Long": "a" * size}).status
+        for size in (55_000, 65_000)
+    ]
     assert statuses == [200, 431]
 
-    assert ask("/app/page", "HEAD") == (200, b"")
+    assert http_request("/app/page", "HEAD") == (200, b"")
+    # The same body with a content length, and in chunks.
     for body in bytes(3_000_000), iter([bytes(1_000_000)] * 3):
-        assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
+        assert json.loads(http_request("/app/page", "POST", body).body)["size"] == 3_000_000
 
 
 def no_request_is_lost_to_hypercorns_limit_of_1000_per_connection():
-    statuses = collections.Counter(ask("/app/page", "POST")[0] for _ in range(1010))
+    statuses = collections.Counter(http_request("/app/page", "POST").status for _ in range(1010))
     assert statuses == {200: 1010}, statuses
 
 
 def a_response_that_breaks_off_does_not_look_complete():
     # The client may get either a broken connection or an error status.
     with contextlib.suppress(http.client.HTTPException, ConnectionError):
-        status, _ = ask("/app/broken")
+        status, _ = http_request("/app/broken")
         assert status == 502, status
 
 
 def the_response_timeout_applies_to_http2_but_not_to_grpc():
     # Both services announce a timeout of 1 s. The gRPC server echoes "wait" after 2 s.
-    assert ask("/slow/late", "POST")[0] == 504
+    assert http_request("/slow/late", "POST").status == 504
     echoed = channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)
     assert list(echoed) == [b"wait"]
 
 
 def calls_of_one_connection_are_balanced_and_survive_goaway():
     # The servers replace their connections every second, so that happens during these calls.
-    served, end = collections.Counter(), time.monotonic() + 2.5
-    while time.monotonic() < end or served.total() < 20:
-        served[channel.unary_unary("/test.Rpc/Who")(b"", timeout=TIMEOUT_SECONDS)] += 1
-    assert len(served) == 2 and min(served.values()) > served.total() / 3, served
+    calls_by_server, deadline = collections.Counter(), time.monotonic() + 2.5
+    while time.monotonic() < deadline or calls_by_server.total() < 20:
+        calls_by_server[channel.unary_unary("/test.Rpc/Who")(b"", timeout=TIMEOUT_SECONDS)] += 1
+    # `Who` returns the server's process ID. Each server must get over a third of the calls.
+    assert (
+        len(calls_by_server) == 2 and min(calls_by_server.values()) > calls_by_server.total() / 3
+    ), calls_by_server
 
 
 def paused_streams_delay_no_others():
+    # `Flood` sends without end. These streams stall, because only their first message is read.
     paused = [
         channel.unary_stream("/test.Rpc/Flood")(b"", timeout=TIMEOUT_SECONDS) for _ in range(20)
     ]
@@ -139,9 +151,11 @@ def a_call_to_a_plain_service_is_told_the_cause():
 def websockets_count_towards_the_share_of_their_client():
     with contextlib.ExitStack() as stack:
         # The balancer allows 64 requests in flight per route, and half of them per client.
-        sockets = [stack.enter_context(open_websocket(f"ws://{WEB}/app/chat")) for _ in range(32)]
+        sockets = [
+            stack.enter_context(open_websocket(f"ws://{WEB_ADDRESS}/app/chat")) for _ in range(32)
+        ]
         try:
-            stack.enter_context(open_websocket(f"ws://{WEB}/app/chat"))
+            stack.enter_context(open_websocket(f"ws://{WEB_ADDRESS}/app/chat"))
             raise AssertionError("more than half of the limit")
         except InvalidStatus as error:
             assert error.response.status_code == 503
@@ -152,12 +166,13 @@ def websockets_count_towards_the_share_of_their_client():
 
 
 def the_gateway_of_the_nodes_accepts_websockets():
-    with open_websocket(f"ws://{NODES}/v3/watch") as watch:
+    with open_websocket(f"ws://{CLIENT_ADDRESS}/v3/watch") as watch:
         watch.send(json.dumps({"create_request": {"key": "YQ=="}}))
         assert json.loads(watch.recv(TIMEOUT_SECONDS))["result"]["created"]
 
 
 def a_stream_whose_service_dies_ends_with_a_status():
+    # The message "die" makes the server exit.
     error = expect_rpc_error(
         lambda: list(
             channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=TIMEOUT_SECONDS)
@@ -167,7 +182,7 @@ def a_stream_whose_service_dies_ends_with_a_status():
     assert "may have been executed" in error.details(), error
 
 
-# The node and five instances.
+# The balancer's backends are one node and five service instances.
 wait_for_metric("backend_up", 6)
 for check in [
     http1_clients_reach_an_http2_service,
@@ -185,5 +200,5 @@ for check in [
     check()
     wait_for_metric("backend_in_flight", 0)
 # The remaining check kills a server, so it runs after this assertion.
-assert metric("ejections_total") == 0
+assert sum_metric("ejections_total") == 0
 a_stream_whose_service_dies_ends_with_a_status()

@@ -11,7 +11,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2_grpc
 
 
-async def who(request, context):
+async def get_pid(request, context):
     return b"%d" % os.getpid()
 
 
@@ -19,12 +19,13 @@ async def hang(request, context):
     await asyncio.Event().wait()
 
 
-async def flood(request, context):
+async def stream_forever(request, context):
     while True:
         yield bytes(10_000)
 
 
 async def echo(requests, context):
+    """Echoes each message. "die" ends the process instead, and "wait" is echoed after a delay."""
     async for request in requests:
         if request == b"die":
             os._exit(0)
@@ -37,9 +38,9 @@ async def main():
     options = {"max_concurrent_streams": 4, "max_connection_age_ms": 1000}
     server = grpc.aio.server(options=[(f"grpc.{name}", value) for name, value in options.items()])
     methods = {
-        "Who": grpc.unary_unary_rpc_method_handler(who),
+        "Who": grpc.unary_unary_rpc_method_handler(get_pid),
         "Hang": grpc.unary_unary_rpc_method_handler(hang),
-        "Flood": grpc.unary_stream_rpc_method_handler(flood),
+        "Flood": grpc.unary_stream_rpc_method_handler(stream_forever),
         "Echo": grpc.stream_stream_rpc_method_handler(echo),
     }
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test.Rpc", methods)])

@@ -1,4 +1,4 @@
-//! Replicas with the flags of docker-compose.yml, in numbers other than three and five.
+//! Scales nodes with the flags of docker-compose.yml to sizes other than the usual three and five.
 
 use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate};
 
@@ -8,7 +8,8 @@ use super::TestHosts;
 /// start uses the next host.
 const HOST_COUNT: u16 = 5;
 
-/// A service whose replicas share a volume. Commands go to the first replica.
+/// Imitates a Docker Compose service whose replicas are nodes that share a volume.
+/// Client commands go to the first replica.
 struct ComposeService {
     replicas: Vec<Process>,
     hosts: TestHosts,
@@ -62,6 +63,7 @@ impl ComposeService {
 
             let positions: Option<Vec<usize>> =
                 texts.iter().map(|text| printed.find(text)).collect();
+            // `positions` is `None` if any text is missing.
             positions.filter(|found| found.is_sorted()).ok_or(printed)
         })
         .await;
@@ -142,8 +144,13 @@ async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
     service
         .wait_for_status_texts(&["3 voters: can lose 1 node;"])
         .await;
+    // The two replacements run on hosts 3 and 4.
+    let newest_host = 4;
     assert_eq!(
-        service.hosts.run_when_ready(4, "get greeting").await,
+        service
+            .hosts
+            .run_when_ready(newest_host, "get greeting")
+            .await,
         "greeting\nhello\n"
     );
     for replica in &service.replicas {
@@ -158,9 +165,12 @@ async fn a_replica_that_inherits_the_directory_of_a_removed_member_joins_without
     service.scale(3).await;
     service.run_until_success("put greeting hello").await;
     service.scale(4).await;
-    let old_id = service.member_id(3).await;
+    // The fourth replica runs on host 3, and its replacement will run on host 4.
+    let (old_host, new_host) = (3, 4);
+    let old_id = service.member_id(old_host).await;
 
-    // A node that has not recorded its admission would simply ask to join again.
+    // Wait until the node has recorded on disk that it is a member. Otherwise its replacement would
+    // simply ask to join again, without noticing the removal.
     let identity_file = service.hosts.dir.path().join("volume/node-4/identity.json");
     eventually("the admission is recorded", || async {
         let identity = std::fs::read_to_string(&identity_file).unwrap();
@@ -180,7 +190,7 @@ async fn a_replica_that_inherits_the_directory_of_a_removed_member_joins_without
         .until_logged("was removed while it was down")
         .await;
     service.replicas[3].until_logged("ready for clients").await;
-    let new_id = service.member_id(4).await;
+    let new_id = service.member_id(new_host).await;
     assert_ne!(new_id, old_id);
 
     // The removal of a running replica still stops it.

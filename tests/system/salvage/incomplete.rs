@@ -12,13 +12,9 @@ use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use quorate_harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
 use serde_json::Value;
 
-use super::Fixture;
+use super::{EXIT_COMPLETE, EXIT_PARTIAL, Fixture, NO_FLAGS};
 
 const SCHEDULE_FLAGS: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
-
-/// Exit codes of `quorate salvage`.
-const EXIT_COMPLETE: i32 = 0;
-const EXIT_PARTIAL: i32 = 3;
 
 impl Fixture {
     /// Prepares `quorate LINE`, in which `{dir}` stands for the fixture's directory.
@@ -27,8 +23,7 @@ impl Fixture {
         Process::prepared(name, self.dir.path(), shlex::split(&line).unwrap())
     }
 
-    /// Starts the members `a`, in the directory `data`, and `node_b`. Without `node_b`, the quorum
-    /// is lost.
+    /// Starts a cluster of two members: `a` in the directory `data`, and `b` in the directory `b`.
     async fn start_pair(&self) -> [Process; 2] {
         let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
         let members = format!("--initial-cluster a={},b={peer}", self.peer_url);
@@ -66,7 +61,7 @@ impl Fixture {
 
     #[track_caller]
     fn assert_warns(&self, line: &str, warning: &str) {
-        let output = self.output(line);
+        let output = self.run_unchecked(line);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success() && stderr.contains(warning),
@@ -76,7 +71,7 @@ impl Fixture {
 
     /// The output of `snapshot status`, which must fail exactly if the backup is incomplete.
     fn backup_status(&self, backup: &str) -> Value {
-        let output = self.output(&format!("snapshot status {backup} -w json"));
+        let output = self.run_unchecked(&format!("snapshot status {backup} -w json"));
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(
             output.status.success(),
@@ -96,7 +91,7 @@ impl Fixture {
         names
     }
 
-    async fn start_with_schedule(&self) -> Process {
+    async fn start_with_scheduled_backups(&self) -> Process {
         self.start(
             "data",
             &format!("{SCHEDULE_FLAGS} {}", self.path("backups").display()),
@@ -109,10 +104,12 @@ impl Fixture {
     async fn wait_for_backups(&self, expected: &[&str]) {
         eventually("the scheduled backups", || async {
             let names = self.file_names("backups");
-            let stems = names
+            let padded_revisions = names
                 .iter()
                 .filter_map(|name| name.strip_suffix(".db")?.rsplit('-').next());
-            let actual: Vec<&str> = stems.map(|stem| stem.trim_start_matches('0')).collect();
+            let actual: Vec<&str> = padded_revisions
+                .map(|revision| revision.trim_start_matches('0'))
+                .collect();
             if actual == expected {
                 Ok(())
             } else {
@@ -159,7 +156,7 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
                 );
             } else if !remaining_files.iter().any(|name| name == "restore.quorate") {
                 fixture
-                    .assert_unfinished_restore_blocks_start("new", "")
+                    .assert_unfinished_restore_blocks_start("new", NO_FLAGS)
                     .await;
                 rejected_starts += 1;
                 fixture.run(&line.replace("{dir}/", ""));
@@ -178,7 +175,7 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
 #[tokio::test]
 async fn no_node_starts_on_an_interrupted_restore() {
     let fixture = Fixture::new();
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.run("put a 1");
     fixture.run("snapshot save out.db");
     node.kill();
@@ -187,21 +184,22 @@ async fn no_node_starts_on_an_interrupted_restore() {
     let restore = "snapshot restore {dir}/out.db --data-dir {dir}/new";
     check_every_interruption(&fixture, &format!("{restore} --bump-revision 9 {member}")).await;
 
-    let readers = ["salvage new --to new.db", "recover new"];
-    for line in readers {
+    let commands_that_read = ["salvage new --to new.db", "recover new"];
+    for line in commands_that_read {
         fixture.assert_fails(line, "has not loaded the backup");
     }
     fixture.rename("new/restore.quorate", "new/restore.quorate.part");
-    for line in readers {
+    for line in commands_that_read {
         fixture.assert_fails(line, "contains an unfinished restore");
     }
 
-    // The second attempt has other flags, and nothing of the first one may remain.
-    let shared = format!("--shared-data-dir --join {}", fixture.peer_url);
+    // `--shared-data-dir` must not bypass the check either.
+    let shared_dir_flags = format!("--shared-data-dir --join {}", fixture.peer_url);
     fixture
-        .assert_unfinished_restore_blocks_start("new", &shared)
+        .assert_unfinished_restore_blocks_start("new", &shared_dir_flags)
         .await;
 
+    // This restore has no `--bump-revision`, and must not inherit it from the unfinished one.
     let _node = fixture.restore("new").await;
     let read: Value = serde_json::from_str(&fixture.run("get a -w json")).unwrap();
     assert_eq!(read["count"], 1);
@@ -211,7 +209,7 @@ async fn no_node_starts_on_an_interrupted_restore() {
 #[tokio::test]
 async fn no_node_starts_after_a_rejected_restore() {
     let fixture = Fixture::new();
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.run("put a 1");
     fixture.run("snapshot save out.db");
     node.kill();
@@ -226,13 +224,14 @@ async fn no_node_starts_after_a_rejected_restore() {
         "out.db --name typo --initial-cluster n=http://127.0.0.1:1",
     ] {
         let _ = fs::remove_dir_all(fixture.path("new"));
-        let rejected = fixture.output(&format!("snapshot restore {arguments} --data-dir new"));
+        let rejected =
+            fixture.run_unchecked(&format!("snapshot restore {arguments} --data-dir new"));
         assert!(
             rejected.stderr_text().contains("no node starts"),
             "{rejected:?}"
         );
         fixture
-            .assert_unfinished_restore_blocks_start("new", "")
+            .assert_unfinished_restore_blocks_start("new", NO_FLAGS)
             .await;
     }
 
@@ -258,7 +257,7 @@ async fn no_node_starts_on_an_interrupted_recovery() {
 #[tokio::test]
 async fn every_reader_of_a_partial_backup_warns() {
     let fixture = Fixture::new();
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.run("put a 1");
     node.terminate(DEADLINE).await;
     fixture.salvage("data", EXIT_COMPLETE);
@@ -278,7 +277,7 @@ async fn every_reader_of_a_partial_backup_warns() {
     let warning = "this backup is incomplete";
     fixture.assert_fails("snapshot status out.db", warning);
     fixture.assert_warns("snapshot restore out.db --data-dir restored", warning);
-    let node = fixture.start("restored", "").await;
+    let node = fixture.start("restored", NO_FLAGS).await;
     assert!(node.log().contains(warning), "{}", node.log());
     fixture.assert_warns("revert a --from out.db --dry-run", warning);
 }
@@ -288,17 +287,23 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     let fixture = Fixture::new();
     // The test acts as `quorate migrate`: it makes the cluster a standby, and copies revisions into
     // it. The data is complete at `backup_revision`. No cutover (takeover from the source) begins.
-    let copy_change = |main| {
+    let copy_change = |revision| {
         let kv = KeyValue {
-            key: format!("k{main}").into(),
+            key: format!("k{revision}").into(),
             value: "copied".into(),
-            create_revision: main,
-            mod_revision: main,
+            create_revision: revision,
+            mod_revision: revision,
             version: 1,
             lease: 0,
         };
         StandbyChange::Copy(Copied {
-            records: vec![(Revision { main, sub: 0 }, Record::Put(kv))],
+            records: vec![(
+                Revision {
+                    main: revision,
+                    sub: 0,
+                },
+                Record::Put(kv),
+            )],
             ..Copied::default()
         })
     };
@@ -327,12 +332,13 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     send(copy_change(2)).await;
     fixture.assert_fails("snapshot save new.db", "is a standby");
 
-    // Both, because a running node would change files while `salvage` is checked to change none.
+    // Kill both nodes, because `Fixture::salvage` asserts that no file changes.
     for node in &mut nodes {
         node.kill();
     }
     let expected_error = "had not reached revision 3";
     fixture.assert_fails("recover data --lost b --into new --yes", expected_error);
+    // `unnamed_keys` means that keys may be missing whose names the report cannot list.
     assert_eq!(fixture.salvage("data", EXIT_PARTIAL)["unnamed_keys"], true);
     fixture.assert_fails("snapshot status out.db", expected_error);
 
@@ -352,7 +358,7 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
 async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("backups")).unwrap();
-    let mut node = fixture.start_with_schedule().await;
+    let mut node = fixture.start_with_scheduled_backups().await;
     fixture.run("put lost 1");
     fixture.wait_for_backups(&["2"]).await;
     node.kill();
@@ -360,7 +366,7 @@ async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
     assert!(lost_backup["lineage"].is_string(), "{lost_backup}");
 
     fs::remove_dir_all(fixture.path("data")).unwrap();
-    let _node = fixture.start_with_schedule().await;
+    let _node = fixture.start_with_scheduled_backups().await;
     fixture.run("put new 1");
     fixture.wait_for_backups(&["2", "2_2"]).await;
     fixture.run("put new 2");
@@ -383,7 +389,7 @@ async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
     for unscheduled_writes in [0, 2] {
         let fixture = Fixture::new();
         fs::create_dir(fixture.path("backups")).unwrap();
-        let mut node = fixture.start("data", "").await;
+        let mut node = fixture.start("data", NO_FLAGS).await;
         fixture.run("put a 1");
         node.terminate(DEADLINE).await;
         let copied = Command::new("cp")
@@ -392,22 +398,25 @@ async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
             .status();
         assert!(copied.unwrap().success());
 
-        let mut node = fixture.start_with_schedule().await;
+        let mut node = fixture.start_with_scheduled_backups().await;
         fixture.run("put lost 1");
         fixture.wait_for_backups(&["3"]).await;
         node.kill();
         let lost_backup = fixture.backup_status(&fixture.scheduled_backup_path("3.db"));
 
+        // Roll the disk back to the image, which lacks the key `lost`.
         fixture.rename("data", "destroyed");
         fixture.rename("image", "data");
-        let mut node = fixture.start("data", "").await;
+        let mut node = fixture.start("data", NO_FLAGS).await;
         for _ in 0..unscheduled_writes {
             fixture.run("put a 2");
         }
-        fixture.run(&format!("compact {} --physical", 2 + unscheduled_writes));
+        let image_revision = 2;
+        let current_revision = image_revision + unscheduled_writes;
+        fixture.run(&format!("compact {current_revision} --physical"));
         node.terminate(DEADLINE).await;
 
-        let node = fixture.start_with_schedule().await;
+        let node = fixture.start_with_scheduled_backups().await;
         node.until_logged("so they are never deleted").await;
         // Both cases end at revision 5.
         for _ in unscheduled_writes..3 {

@@ -1,7 +1,4 @@
 //! Directories that root has used, and mounts that refuse to change modes.
-//!
-//! A `Need` is a prerequisite of a test, and its `cure` says how to provide it. If it is not met,
-//! the test is reported as skipped.
 
 use std::{
     fs,
@@ -15,6 +12,7 @@ use quorate_needs::Need;
 
 use super::{Fixture, list_files};
 
+/// An arbitrary user other than root.
 const OWNER_UID: u32 = 54321;
 const NO_FLAGS: &str = "";
 
@@ -64,6 +62,7 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("disk")).unwrap();
     fs::create_dir(fixture.path("share")).unwrap();
+    // bindfs mounts `disk` at `share`, where every file has mode 0777 and `chmod` fails.
     let mut bindfs = Command::new("bindfs");
     bindfs
         .args(["--chmod-deny", "--perms=0777"])
@@ -77,10 +76,10 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     }
     let mount = MountGuard(fixture.path("share"));
 
-    let schedule = format!("--backup-interval 1s --backup-dir {}", mount.0.display());
-    let mut node = fixture.start("share/data", &schedule).await;
+    let backup_flags = format!("--backup-interval 1s --backup-dir {}", mount.0.display());
+    let mut node = fixture.start("share/data", &backup_flags).await;
     fixture.run("put a 1");
-    let saved = fixture.output("snapshot save share/out.db");
+    let saved = fixture.run_unchecked("snapshot save share/out.db");
     assert!(
         saved.stderr_text().contains("fixed permissions"),
         "{saved:?}"
@@ -89,8 +88,8 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     node.terminate(DEADLINE).await;
 
     fixture.run("snapshot restore share/out.db --data-dir share/restored");
-    for data in ["share/data", "share/restored"] {
-        let mut node = fixture.start(data, NO_FLAGS).await;
+    for data_dir in ["share/data", "share/restored"] {
+        let mut node = fixture.start(data_dir, NO_FLAGS).await;
         assert_eq!(fixture.run("get a"), "a\n1\n");
         node.kill();
     }

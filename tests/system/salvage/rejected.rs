@@ -3,13 +3,12 @@
 //! It *marks* the data directory with the file `restore.quorate.part`. A node refuses to start
 //! there until a restore has succeeded.
 
-use super::Fixture;
+use super::{Fixture, NO_FLAGS};
 
 #[tokio::test]
 async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
     let fixture = Fixture::new();
-    let flags = "";
-    let mut node = fixture.start("data", flags).await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.run("snapshot save out.db");
     node.kill();
 
@@ -43,7 +42,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
         ),
         ("snapshot restore out.db --to x --name f", "f.quorate", true),
         ("snapshot restore --must-exist --data-dir g", "g", true),
-        // Without a file, a script may have found no backup, and go on to start a new cluster.
+        // The file name is missing if a script found no backup. It may then start a new cluster.
         ("snapshot restore --data-dir h", "h", false),
         (
             "snapshot restore out.db --to x --data-dir i --help",
@@ -69,7 +68,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
         ),
     ] {
         // Exit code 2 reports a usage error.
-        let output = fixture.output(line);
+        let output = fixture.run_unchecked(line);
         assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
         assert_eq!(
             fixture.path(dir).join("restore.quorate.part").exists(),
@@ -83,7 +82,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
         "--listen-client-urls {} --listen-peer-urls {}",
         fixture.client_url, fixture.peer_url
     );
-    let node_output = fixture.output(&format!("node --data-dir a {urls}"));
+    let node_output = fixture.run_unchecked(&format!("node --data-dir a {urls}"));
     assert!(
         node_output
             .stderr_text()

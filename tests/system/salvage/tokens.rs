@@ -1,9 +1,10 @@
-//! A backup does not determine the tokens of the clusters that are restored from it.
+//! A restored cluster signs its authentication tokens with a new key, which cannot be derived from
+//! the backup.
 
 use quorate_harness::{Process, eventually};
 use serde_json::{Value, json};
 
-use super::{ENABLE_AUTH, Fixture, LOGIN_FLAG};
+use super::{ENABLE_AUTH, Fixture, LOGIN_FLAG, NO_FLAGS};
 
 /// Makes a node sign tokens like release 0.1.4, with a key that is derived from the backup. Such a
 /// token is a `derived_token` in the tests.
@@ -12,7 +13,7 @@ const EARLIER_RELEASE_FLAG: &str = "--compatible-with 0.1.4";
 impl Fixture {
     /// Returns the path of a backup with authentication.
     async fn create_backup_with_auth(&self) -> String {
-        let mut node = self.start("first", "").await;
+        let mut node = self.start("first", NO_FLAGS).await;
         for command in ENABLE_AUTH {
             self.run(command);
         }
@@ -37,8 +38,8 @@ impl Fixture {
         response["token"].as_str().unwrap().to_owned()
     }
 
-    /// The HTTP status of a read with a token.
-    async fn read_status(&self, token: &str) -> u16 {
+    /// The HTTP status of a read with `token`: 200 if it is accepted, and 401 if not.
+    async fn status_of_read_with(&self, token: &str) -> u16 {
         let read = reqwest::Client::new().post(format!("{}/v3/kv/range", self.client_url));
         let read = read
             .header("authorization", token)
@@ -49,7 +50,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_restored_majority_agrees_on_a_key_that_the_backup_does_not_reveal() {
-    let [separate_cluster, a, b, absent] = [(); 4].map(|()| Fixture::new());
+    let [separate_cluster, a, b, never_started] = [(); 4].map(|()| Fixture::new());
     let backup = separate_cluster.create_backup_with_auth().await;
     let _separate_node = separate_cluster
         .start_from_backup(&backup, EARLIER_RELEASE_FLAG)
@@ -58,25 +59,26 @@ async fn a_restored_majority_agrees_on_a_key_that_the_backup_does_not_reveal() {
 
     let members = format!(
         "--initial-cluster a={},b={},c={}",
-        a.peer_url, b.peer_url, absent.peer_url
+        a.peer_url, b.peer_url, never_started.peer_url
     );
-    let flags =
+    let [flags_a, flags_b] =
         ["a", "b"].map(|name| format!("--name {name} {members} --initial-cluster-state new"));
     let _nodes = tokio::join!(
-        a.start_from_backup(&backup, &flags[0]),
-        b.start_from_backup(&backup, &flags[1])
+        a.start_from_backup(&backup, &flags_a),
+        b.start_from_backup(&backup, &flags_b)
     );
     assert_eq!(
-        a.read_status(&derived_token).await,
+        a.status_of_read_with(&derived_token).await,
         401,
         "before the first login"
     );
 
+    // The members accept each other's tokens, but no token is valid in the other cluster.
     let (token_a, token_b) = tokio::join!(a.log_in(), b.log_in());
-    assert_eq!(a.read_status(&token_b).await, 200);
-    assert_eq!(b.read_status(&token_a).await, 200);
-    assert_eq!(b.read_status(&derived_token).await, 401);
-    assert_eq!(separate_cluster.read_status(&token_a).await, 401);
+    assert_eq!(a.status_of_read_with(&token_b).await, 200);
+    assert_eq!(b.status_of_read_with(&token_a).await, 200);
+    assert_eq!(b.status_of_read_with(&derived_token).await, 401);
+    assert_eq!(separate_cluster.status_of_read_with(&token_a).await, 401);
 }
 
 #[tokio::test]
@@ -87,19 +89,19 @@ async fn a_restored_cluster_replaces_its_key_once_all_members_are_upgraded() {
         "--initial-cluster a={},b={} --initial-cluster-state new",
         a.peer_url, b.peer_url
     );
-    let flags = ["a", "b"].map(|name| format!("--name {name} {members}"));
-    let earlier_release_flags = format!("{} {EARLIER_RELEASE_FLAG}", flags[1]);
+    let [flags_a, flags_b] = ["a", "b"].map(|name| format!("--name {name} {members}"));
+    let earlier_release_flags = format!("{flags_b} {EARLIER_RELEASE_FLAG}");
     let (_upgraded, mut earlier_node) = tokio::join!(
-        a.start_from_backup(&backup, &flags[0]),
+        a.start_from_backup(&backup, &flags_a),
         b.start_from_backup(&backup, &earlier_release_flags)
     );
 
     let derived_token = b.log_in().await;
-    let wait_for_status = async |expected| {
+    let wait_for_derived_token_status = async |expected| {
         eventually(
             "the first member knows the release of the second",
             || async {
-                let status = a.read_status(&derived_token).await;
+                let status = a.status_of_read_with(&derived_token).await;
                 if status == expected {
                     Ok(())
                 } else {
@@ -111,17 +113,17 @@ async fn a_restored_cluster_replaces_its_key_once_all_members_are_upgraded() {
     };
     // While `b` runs the earlier release, `a` accepts the derived token, and `b` accepts new tokens
     // of `a`.
-    wait_for_status(200).await;
-    assert_eq!(b.read_status(&a.log_in().await).await, 200);
+    wait_for_derived_token_status(200).await;
+    assert_eq!(b.status_of_read_with(&a.log_in().await).await, 200);
 
     // Once both are upgraded, the derived token is rejected.
     earlier_node.kill();
-    let mut upgraded = b.start("data", &flags[1]).await;
-    wait_for_status(401).await;
-    assert_eq!(b.read_status(&a.log_in().await).await, 200);
+    let mut upgraded = b.start("data", &flags_b).await;
+    wait_for_derived_token_status(401).await;
+    assert_eq!(b.status_of_read_with(&a.log_in().await).await, 200);
 
     // After a rollback, `b` signs with the derived key again, so `a` must accept it again.
     upgraded.kill();
     let _rolled_back = b.start("data", &earlier_release_flags).await;
-    wait_for_status(200).await;
+    wait_for_derived_token_status(200).await;
 }

@@ -6,14 +6,14 @@ from django.http import HttpResponse
 from django.urls import path
 
 
-def up(get_response):
+def health_middleware(get_response):
     """Middleware that answers /up before `CommonMiddleware` can reject the Host header."""
     return lambda request: HttpResponse("up") if request.path == "/up" else get_response(request)
 
 
 settings.configure(
     ALLOWED_HOSTS=["shop.example.com"],
-    MIDDLEWARE=[f"{__name__}.up", "django.middleware.common.CommonMiddleware"],
+    MIDDLEWARE=[f"{__name__}.health_middleware", "django.middleware.common.CommonMiddleware"],
     ROOT_URLCONF=__name__,
     SECRET_KEY="test",
 )

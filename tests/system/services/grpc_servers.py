@@ -19,6 +19,7 @@ for address, status in zip(sys.argv[1:], STATUSES, strict=True):
     server = grpc.server(ThreadPoolExecutor(2))
     if status is not None:
         servicer = health.HealthServicer()
+        # The empty service name stands for the whole server.
         servicer.set("", status)
         health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
     server.add_insecure_port(address)

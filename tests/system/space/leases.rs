@@ -6,6 +6,10 @@ use quorate_harness::{Execute, Launcher, client_command, eventually, put, put_re
 
 const TOO_MANY_LEASES: &str = "quorate: too many leases without keys: reuse or revoke yours, or run `quorate lease prune` as root";
 
+const LEASE_TTL_S: i64 = 3600;
+/// With this ID, the server chooses the ID of a new lease.
+const ANY_LEASE_ID: i64 = 0;
+
 async fn lease_count(client: &Client) -> usize {
     client.lease_leases().await.unwrap().leases.len()
 }
@@ -17,9 +21,10 @@ async fn concurrent_refreshes_leave_one_lease() {
     let http = &reqwest::Client::new();
     let url = &format!("{}/v1/kv/alive?ttl=1h", cluster.urls()[0]);
 
+    // Each write with a TTL grants a new lease for the key. The replaced ones must be revoked.
     join_all((0..20).map(|_| async move {
         client
-            .put_with_ttl(put_request("alive", "1"), 3600)
+            .put_with_ttl(put_request("alive", "1"), LEASE_TTL_S)
             .await
             .unwrap();
         let response = http.put(url).body("2").send().await.unwrap();
@@ -51,7 +56,8 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     run("put held 1 --ttl 1h").assert_success();
     // The quota allows one lease without keys per 4 KiB. These 1,024 leases reach that limit.
     for _ in 0..16 {
-        for result in join_all((0..64).map(|_| client.lease_grant(3600, 0))).await {
+        for result in join_all((0..64).map(|_| client.lease_grant(LEASE_TTL_S, ANY_LEASE_ID))).await
+        {
             result.unwrap();
         }
     }
@@ -74,8 +80,9 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
 
     let prune = |flags: &str| run(&format!("--user root:secret lease prune {flags}"));
     // There are now 1,025 leases without keys, including that of `app`.
-    let recent = prune("--idle-for 1h --yes").assert_success();
-    assert!(recent.contains("keeping 1025"), "{recent}");
+    // None has been idle for an hour.
+    let output = prune("--idle-for 1h --yes").assert_success();
+    assert!(output.contains("keeping 1025"), "{output}");
     assert_eq!(
         prune("--idle-for 0 --granted-by app --dry-run").assert_success(),
         "found 1 unused leases with 0 keys\n  1 granted by user \"app\"\n"

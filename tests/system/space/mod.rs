@@ -1,4 +1,4 @@
-//! What happens when the quota or a disk is full, and whether the runbooks lead out of it.
+//! Tests a cluster whose storage quota or disk is full, and the documented ways to recover.
 
 mod leases;
 mod quota;
@@ -8,7 +8,7 @@ mod small_disks;
 use kv_client::{Client, Error};
 use quorate_harness::{Cluster, Execute, client_command, put_eventually};
 
-/// Runs a command of the client. The result has its output either way.
+/// Runs a client command. Both `Ok` and `Err` contain its standard output and standard error.
 async fn run_client(cluster: &Cluster, line: &str) -> Result<String, String> {
     let output = client_command(&cluster.endpoints(), line)
         .current_dir(cluster.dir())
@@ -22,11 +22,12 @@ async fn run_client(cluster: &Cluster, line: &str) -> Result<String, String> {
     }
 }
 
-/// The steps of "Freeing space" in docs/operating/sizing.md.
+/// Deletes `prefix` and compacts, as "Freeing space" in docs/operating/sizing.md describes.
 async fn delete_and_compact(cluster: &Cluster, prefix: &str) {
     run_client(cluster, &format!("del {prefix} --prefix"))
         .await
         .unwrap();
+    // This read only serves to learn the current revision.
     let response = run_client(cluster, "get any --prefix --count-only -w json").await;
     let response: serde_json::Value = serde_json::from_str(&response.unwrap()).unwrap();
     let compact = format!("compact --physical {}", response["header"]["revision"]);

@@ -1,4 +1,6 @@
-//! The quota counts memory, without rejecting the writes of a store that is older than this rule.
+//! The storage quota counts the memory that keys and revisions take. Early releases did not count
+//! it, so a store that they wrote gets an *allowance*: a number of bytes that the quota ignores.
+//! This keeps the store writable after an upgrade.
 
 use kv_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{Cluster, Launcher, eventually, put_request};
@@ -6,11 +8,13 @@ use quorate_harness::{Cluster, Launcher, eventually, put_request};
 use super::{delete_and_compact, is_accepted, wait_until_writable};
 
 const QUOTA_BYTES: usize = 1 << 20;
-/// What the quota counts for a revision.
+/// The bytes of memory that the quota counts for each revision.
 const REVISION_BYTES: usize = 120;
 /// Puts in a transaction.
 const BATCH_SIZE: usize = 100;
 const SMALL_VALUE_BYTES: usize = 1;
+/// A number of keys so large that every put creates a new one.
+const UNLIMITED_KEYS: usize = usize::MAX;
 /// More puts than the quota allows.
 const PUTS_MAX: usize = 20_000;
 
@@ -18,16 +22,16 @@ fn quota_flag() -> [String; 1] {
     [format!("--quota-backend-bytes={QUOTA_BYTES}")]
 }
 
-/// Writes `key_count` keys in turn, until the quota or the limit is reached. Returns the number of
-/// puts.
+/// Writes `key_count` keys in turn, until the quota is full or `puts_max` is reached. Returns the
+/// number of accepted puts.
 async fn write_until_full(
     cluster: &Cluster,
     key_count: usize,
     value_bytes: usize,
-    limit: usize,
+    puts_max: usize,
 ) -> usize {
     let client = cluster.client_of(cluster.running());
-    for written in (0..limit).step_by(BATCH_SIZE) {
+    for written in (0..puts_max).step_by(BATCH_SIZE) {
         let puts = (written..written + BATCH_SIZE).map(|number| RequestOp {
             request: Some(Request::RequestPut(put_request(
                 format!("/k/{:05}", number % key_count),
@@ -42,7 +46,7 @@ async fn write_until_full(
             return written;
         }
     }
-    limit
+    puts_max
 }
 
 /// Waits until the status of each running node shows `percent` of the quota in use, or up to 10
@@ -56,11 +60,11 @@ async fn wait_for_quota_usage(cluster: &Cluster, percent: i64) {
                 .await;
             let status = status.map_err(|error| error.to_string())?;
 
-            let used = status.db_size_in_use * 100 / status.db_size_quota;
-            if (percent..=percent + 10).contains(&used) {
+            let used_percent = status.db_size_in_use * 100 / status.db_size_quota;
+            if (percent..=percent + 10).contains(&used_percent) {
                 Ok(())
             } else {
-                Err(format!("node {node}: {used} %"))
+                Err(format!("node {node}: {used_percent} %"))
             }
         })
         .await;
@@ -72,9 +76,7 @@ fn read_identity(cluster: &Cluster, node: usize) -> serde_json::Map<String, serd
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
-/// Waits until the `quota_allowance` of each running node meets a condition. The allowance is a
-/// number of bytes that the quota does not count. It keeps a store from before the quota counted
-/// memory writable.
+/// Waits until the `quota_allowance` of each running node meets a condition.
 async fn wait_for_saved_allowance(cluster: &Cluster, is_expected: fn(u64) -> bool) {
     for node in cluster.running() {
         eventually("the saved allowance", || async {
@@ -95,9 +97,9 @@ async fn quota_counts_memory_for_small_values_and_size_for_large_ones() {
         // Overwriting a few keys costs only the memory of the revisions.
         (BATCH_SIZE, SMALL_VALUE_BYTES, REVISION_BYTES),
         // Each put creates a key, which also costs memory in the index.
-        (usize::MAX, SMALL_VALUE_BYTES, 202),
+        (UNLIMITED_KEYS, SMALL_VALUE_BYTES, 202),
         // The key of 8 bytes and its value come to more than their memory.
-        (usize::MAX, 256, 264),
+        (UNLIMITED_KEYS, 256, 264),
     ] {
         let cluster = Launcher::new(1).flags(quota_flag()).start().await;
         wait_for_saved_allowance(&cluster, |bytes| bytes == 0).await;
@@ -123,14 +125,16 @@ async fn an_older_store_gets_its_allowance_once() {
         .prepare();
     cluster.nodes[0].start_again();
     cluster.ready().await;
+    // The node still has the default quota, so it accepts all puts.
+    let key_count = BATCH_SIZE;
     assert_eq!(
-        write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, PUTS_MAX).await,
+        write_until_full(&cluster, key_count, SMALL_VALUE_BYTES, PUTS_MAX).await,
         PUTS_MAX
     );
     cluster.nodes[0].kill();
 
-    // Release 0.1.2 saves no allowance. It does not count memory, so by its measure these puts fill
-    // only a sixth of the quota.
+    // Imitate a directory of release 0.1.2, which saves no allowance. That release does not count
+    // memory, so by its measure these puts fill only a sixth of the small quota.
     let mut old_identity = read_identity(&cluster, 0);
     old_identity.remove("quota_allowance");
     let path = cluster.members[0].data_dir.join("identity.json");
@@ -143,9 +147,10 @@ async fn an_older_store_gets_its_allowance_once() {
     wait_for_saved_allowance(&cluster, |bytes| bytes > 0).await;
     // With the allowance, the existing data counts as half of the quota. New puts count in full.
     wait_for_quota_usage(&cluster, 50).await;
+    let early_puts = 2_000;
     assert_eq!(
-        write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, 2_000).await,
-        2_000
+        write_until_full(&cluster, key_count, SMALL_VALUE_BYTES, early_puts).await,
+        early_puts
     );
 
     // Neither new members, nor a restart, nor another leader change what is counted.
@@ -169,13 +174,16 @@ async fn an_older_store_gets_its_allowance_once() {
     })
     .await;
 
-    let written = 2_000 + write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, PUTS_MAX).await;
+    // Under the new leader, too, new puts can fill exactly the other half of the quota.
+    let written =
+        early_puts + write_until_full(&cluster, key_count, SMALL_VALUE_BYTES, PUTS_MAX).await;
     assert!(
         written.abs_diff(QUOTA_BYTES / 2 / REVISION_BYTES) <= BATCH_SIZE,
         "{written}"
     );
     wait_for_quota_usage(&cluster, 100).await;
 
+    // Once the old data is deleted, the allowance drops to zero.
     delete_and_compact(&cluster, "/k/").await;
     wait_for_saved_allowance(&cluster, |bytes| bytes == 0).await;
     wait_until_writable(&cluster.client()).await;

@@ -1,7 +1,7 @@
 //! Follows the runbook QuorateOutOfSpace on disks that are really full.
 //!
 //! The reserve is a file with which a node sets disk space aside. The node releases it when the
-//! disk is full, because freeing space takes some.
+//! disk is full, because freeing space requires some free space itself.
 
 use quorate_harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
 
@@ -13,33 +13,39 @@ use super::{
 /// store.
 const DISK_MIB: u64 = 230;
 const VALUE_BYTES: usize = 128 << 10;
+/// Every eighth value is written under `kept/`, and the others under `old/`.
+const KEPT_INTERVAL: usize = 8;
 
-/// Who fills the disks.
+/// What fills the disks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskConsumer {
     Node,
     OtherProgram,
 }
 
-/// Writes up to `limit` values, and returns how many of them are under `kept/`. Every eighth value
-/// goes there, so that after `old/` is deleted, no file can be removed without copying from it.
+/// Writes up to `limit` values, and returns how many of them are under `kept/`. The prefixes are
+/// interleaved, so that after `old/` is deleted, no file can be removed without copying from it.
 async fn write_until_full(cluster: &Cluster, limit: usize) -> usize {
     let client = cluster.client();
     for number in 0..limit {
-        let prefix = if number % 8 == 0 { "kept" } else { "old" };
+        let prefix = if number % KEPT_INTERVAL == 0 {
+            "kept"
+        } else {
+            "old"
+        };
         let mut value = vec![0_u8; VALUE_BYTES];
         rand::fill(&mut value[..]);
         let request = put_request(format!("{prefix}/{number}"), value);
         if !is_accepted(client.put(request).await) {
-            return number.div_ceil(8);
+            return number.div_ceil(KEPT_INTERVAL);
         }
     }
-    limit.div_ceil(8)
+    limit.div_ceil(KEPT_INTERVAL)
 }
 
 async fn assert_full_disk_is_reported(cluster: &Cluster) {
-    // The alarm ends for a moment when the leader changes, and a start frees the next segment of
-    // the log for a moment.
+    // Each command is retried, because the alarm is briefly cleared when the leader changes, and a
+    // starting node briefly frees the space of its next log segment.
     for (line, expected) in [
         ("put more 1", "space exceeded"),
         ("status", "is nearly full"),
@@ -104,17 +110,17 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
     cluster.ready().await;
 
     // 96 values are 12 MiB, which is more than `DISK_MIB` leaves for the store.
-    let kept = write_until_full(&cluster, 96).await;
-    let fill = || {
+    let kept_count = write_until_full(&cluster, 96).await;
+    let run_other_program = || {
         if consumer == DiskConsumer::OtherProgram {
             disks.fill()
         }
     };
-    fill();
+    run_other_program();
     assert_full_disk_is_reported(&cluster).await;
 
     restart(&mut cluster).await;
-    fill();
+    run_other_program();
     assert_full_disk_is_reported(&cluster).await;
 
     // The disks are not filled again from here on: the other program would take the space of the
@@ -124,9 +130,10 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
         .unwrap();
     delete_and_compact(&cluster, "old/").await;
     run_client(&cluster, "defrag --cluster").await.unwrap();
-    wait_for_store_sizes_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;
+    let overhead_bytes = 2 << 20;
+    wait_for_store_sizes_below(&cluster, kept_count * VALUE_BYTES + overhead_bytes).await;
     if consumer == DiskConsumer::OtherProgram {
-        // The runbook does not need it, but scripts for etcd do this.
+        // The runbook does not require `alarm disarm`, but scripts written for etcd run it.
         run_client(&cluster, "alarm disarm").await.unwrap();
         disks.free();
     }
@@ -135,9 +142,9 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
     let hashes = cluster.hashes().await;
     for node in 0..node_count {
         assert_eq!(hashes[node], hashes[0]);
-        assert_eq!(cluster.keys_on(node, "kept/").await.len(), kept);
+        assert_eq!(cluster.keys_on(node, "kept/").await.len(), kept_count);
     }
-    // No node may have exited by itself.
+    // Panics if a node has exited unexpectedly.
     cluster.check();
 }
 
@@ -149,7 +156,8 @@ async fn defrag_on_a_full_disk_reports_the_cause() {
     };
     cluster.start_all();
     cluster.ready().await;
-    assert_eq!(write_until_full(&cluster, 16).await, 2);
+    let (put_count, kept_count) = (16, 2);
+    assert_eq!(write_until_full(&cluster, put_count).await, kept_count);
 
     disks.consume_reserves();
     run_client(&cluster, "del old/ --prefix").await.unwrap();
@@ -163,7 +171,7 @@ async fn defrag_on_a_full_disk_reports_the_cause() {
 
     disks.free();
     eventually("a defragmentation", || run_client(&cluster, "defrag")).await;
-    assert_eq!(cluster.keys_on(0, "kept/").await.len(), 2);
+    assert_eq!(cluster.keys_on(0, "kept/").await.len(), kept_count);
 }
 
 #[tokio::test]

@@ -11,19 +11,19 @@ use quorate_harness::Cluster;
 use quorate_needs::Need;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// The file of another program.
+/// The file that takes up free space, as another program's file would.
 const FILLER_FILE: &str = "foreign";
 
 pub(super) struct SmallDisks {
-    /// Keeps the namespace until its input is closed.
+    /// Keeps the namespace alive until its standard input is closed.
     namespace_process: Child,
-    /// The data directories, as this process reaches them.
+    /// The data directories, as paths below `/proc/PID/root` that work outside the namespace.
     dirs: Vec<PathBuf>,
 }
 
 impl SmallDisks {
-    /// Mounts them at the data directories of nodes that have not started yet; `None` if this
-    /// machine cannot.
+    /// Mounts a tmpfs at the data directory of each node, which must not have started yet. Returns
+    /// `None` if this machine does not allow that, in which case the test is reported as skipped.
     pub(super) fn mount(cluster: &mut Cluster, size_mib: u64) -> Option<SmallDisks> {
         let is_root = rustix::process::geteuid().is_root();
         let script = format!(
@@ -82,7 +82,8 @@ impl SmallDisks {
     /// Fills each file system completely.
     pub(super) fn fill(&self) {
         for dir in &self.dirs {
-            // Faster than writing. A segment of the log may be allocated meanwhile.
+            // Allocating most of the space is faster than writing it. The margin keeps the
+            // allocation from failing if the node allocates a log segment at the same time.
             let mut file = fill_leaving_free(32 << 20, dir);
             let error = std::iter::repeat_with(|| file.write_all(&[0; 4096])).find_map(Result::err);
             assert_eq!(error.unwrap().kind(), ErrorKind::StorageFull);
@@ -110,7 +111,7 @@ impl SmallDisks {
     }
 }
 
-/// Extends the file of another program until only this much space is free.
+/// Extends the filler file in `dir` until only `free_bytes` are free.
 fn fill_leaving_free(free_bytes: u64, dir: &Path) -> File {
     let file = File::options()
         .create(true)
@@ -129,7 +130,8 @@ fn fill_leaving_free(free_bytes: u64, dir: &Path) -> File {
 
 impl Drop for SmallDisks {
     fn drop(&mut self) {
-        // This closes its input. Another panic would hide why the test failed.
+        // `wait` closes the process's standard input, which ends it. An error is ignored, because
+        // a second panic would hide why the test failed.
         let _ = self.namespace_process.wait();
     }
 }

@@ -1,5 +1,5 @@
 //! The fields in the output of `-w json`. Those of `status`, `cluster autopilot` and `history` are
-//! in `reports`.
+//! checked in the module `reports`.
 //!
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::fields;
 use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
-/// Commands, each with its arguments. They run in this order, and each finds what the previous ones
-/// have left.
+/// Commands, each with its arguments. They run in order, because later ones depend on the data that
+/// earlier ones create.
 type Commands<'a> = &'a [(&'a str, &'a str)];
 
 const KEY_COMMANDS: Commands<'static> = &[
@@ -98,11 +98,17 @@ const AUTH_COMMANDS: Commands<'static> = &[
 /// Runs commands on a node, and collects their fields.
 struct FieldCollector {
     node: Node,
+    /// The fields that each command has printed so far.
     entries: Entries,
 }
 
 impl FieldCollector {
-    async fn run(&mut self, command: &str, arguments: &str, input: &str) -> Value {
+    /// Runs a command with empty input, records the fields of its output, and returns the output.
+    async fn run(&mut self, command: &str, arguments: &str) -> Value {
+        self.run_with_input(command, arguments, "").await
+    }
+
+    async fn run_with_input(&mut self, command: &str, arguments: &str, input: &str) -> Value {
         let invocation = self.node.client(&format!("-w json {command} {arguments}"));
         let json = invocation.input(input).json().await;
         self.entries.extend(fields::collect(command, &json));
@@ -114,19 +120,19 @@ impl FieldCollector {
     async fn run_all(&mut self, commands: Commands<'_>, id: &Value) {
         let id = format!("{:x}", id.as_u64().unwrap_or_default());
         for (command, arguments) in commands {
-            self.run(command, &arguments.replace("{id}", &id), "a line\n")
+            self.run_with_input(command, &arguments.replace("{id}", &id), "a line\n")
                 .await;
         }
     }
 
     /// Collects the first output of commands that keep running. All of them run until the last one
-    /// has printed, because `elect --listen` needs the leader from `elect`. `deleted_at` is the
-    /// revision that deleted `b`.
-    async fn run_streaming_commands(&mut self, deleted_at: &Value) {
+    /// has printed, because `elect --listen` needs the leader from `elect`. The key `b` was
+    /// deleted at `deletion_revision`.
+    async fn run_streaming_commands(&mut self, deletion_revision: &Value) {
         let mut running = Vec::new();
         for (command, arguments) in [
             ("watch", "a --prev-kv --rev 3"),
-            ("watch", &format!("b --prev-kv --rev {deleted_at}")),
+            ("watch", &format!("b --prev-kv --rev {deletion_revision}")),
             ("lock", "a-lock"),
             ("elect", "an-election proposal"),
             ("elect --listen", "an-election"),
@@ -141,33 +147,35 @@ impl FieldCollector {
     /// Imports, undoes, reverts and exports a long value. Neither it nor its key is text, so the
     /// output has the fields for binary and shortened values.
     async fn rewrite_keys(&mut self) {
-        let file = |value: &str| {
+        // `AQ==` is the key `\x01` in base64, and `/w==` below is the value `\xff`.
+        let import_file = |value: &str| {
             json!({"keys": [{"key": {"base64": "AQ=="}, "value": {"base64": value}}]}).to_string()
         };
-        self.run("import", "- --yes", &file("/w==")).await;
+        self.run_with_input("import", "- --yes", &import_file("/w=="))
+            .await;
         let imported = self
-            .run("import", "- --yes", &file(&fields::long_value()))
+            .run_with_input("import", "- --yes", &import_file(&fields::long_value()))
             .await;
 
         let revision = &imported["revision"];
-        self.run("undo", &format!("{revision} --yes"), "").await;
-        self.run("revert", &format!("\x01 --to {revision} --yes"), "")
+        self.run("undo", &format!("{revision} --yes")).await;
+        self.run("revert", &format!("\x01 --to {revision} --yes"))
             .await;
-        self.run("export", "\x01", "").await;
-        self.run("del --dry-run", "\x01", "").await;
+        self.run("export", "\x01").await;
+        self.run("del --dry-run", "\x01").await;
     }
 
     async fn list_services(&mut self) {
         let announcement = format!(r#"{{"address": "{}", "unknown": 1}}"#, free_address());
         self.node.put("services/web/1", &announcement).await;
         self.node.put("services/web/2", "invalid").await;
-        self.run("services", "", "").await;
+        self.run("services", "").await;
     }
 
     async fn change_members(&mut self) {
         let urls = format!("--peer-urls http://{}", free_address());
         let added = self
-            .run("member add", &format!("new --learner {urls}"), "")
+            .run("member add", &format!("new --learner {urls}"))
             .await;
 
         let update = format!("{{id}} {urls}");
@@ -189,25 +197,24 @@ impl FieldCollector {
             .extend(fields::collect("salvage", &invocation.json().await));
     }
 
-    /// Fields that only some endpoints have: those that are missing, are learners, or have an
-    /// alarm.
+    /// Collects the fields that only appear for endpoints that are unreachable, are learners, or
+    /// have an alarm.
     async fn query_unusual_endpoints(&mut self) {
         let unreachable_flags = format!("--endpoints {} --dial-timeout 10ms", free_address());
         for command in ["endpoint status", "endpoint health", "endpoint hashkv"] {
-            self.run(command, &unreachable_flags, "").await;
+            self.run(command, &unreachable_flags).await;
         }
 
         let learner = self.node.start_learner().await;
         self.run(
             "endpoint status",
             &format!("--endpoints {}", learner.server.address),
-            "",
         )
         .await;
 
         self.node.raise_alarm().await;
         for command in ["endpoint status", "alarm list", "alarm disarm"] {
-            self.run(command, "", "").await;
+            self.run(command, "").await;
         }
     }
 }
@@ -219,19 +226,20 @@ async fn command_fields_match_the_listing() {
         entries: Entries::new(),
     };
 
-    let lease = collector.run("lease grant", "3600", "").await;
+    let lease = collector.run("lease grant", "3600").await;
     collector.run_all(KEY_COMMANDS, &lease["ID"]).await;
-    let after_deletion = collector.run("get", "a", "").await;
+    let after_deletion = collector.run("get", "a").await;
     collector
         .run_streaming_commands(&after_deletion["header"]["revision"])
         .await;
-    collector.run("txn", "", TRANSACTION).await;
+    collector.run_with_input("txn", "", TRANSACTION).await;
 
     let archive = collector.node.wait_for_archive().await;
-    collector.run("archive list", &archive, "").await;
+    collector.run("archive list", &archive).await;
     collector.rewrite_keys().await;
     collector.run_all(MAINTENANCE_COMMANDS, &lease["ID"]).await;
-    collector.run_all(AUTH_COMMANDS, &Value::Null).await;
+    let no_id = Value::Null;
+    collector.run_all(AUTH_COMMANDS, &no_id).await;
     collector.list_services().await;
     collector.change_members().await;
     collector.query_unusual_endpoints().await;

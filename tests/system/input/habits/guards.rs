@@ -85,15 +85,16 @@ async fn other_empty_arguments_get_a_warning() {
 async fn a_terminal_gets_instructions_and_time_to_cancel() {
     let shell = Shell::new(Target::start_nodes(1).await);
     // util-linux's `script` runs a command in a pseudoterminal.
-    let run_in_terminal = |line: &str, keys: &str| {
+    let run_in_terminal = |line: &str, typed_input: &str| {
         let mut script = shell.command(&format!("TERM=dumb script -qec \"{line}\" /dev/null"));
-        script.run_with_input(keys.as_bytes()).text()
+        script.run_with_input(typed_input.as_bytes()).text()
     };
 
+    // `\x04` is Ctrl-D.
     let output = run_in_terminal("./kv put k", "typed\n\x04");
     assert!(output.contains("end it with Ctrl-D"), "{output}");
 
-    // Nobody types anything, as in a script that was started from a terminal.
+    // The terminal gets no input, as when a script that was started from it runs the command.
     for (flag, should_pause) in [("", true), ("--yes", false)] {
         shell.output("./kv put k v");
         let output = run_in_terminal(&format!("./kv del '' --prefix {flag}"), "");

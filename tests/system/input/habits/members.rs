@@ -1,10 +1,10 @@
-//! A member's name in place of its ID.
+//! Member commands accept the name of a member in place of its ID.
 
 use quorate_harness::{Execute, Launcher, client_command};
 
 #[tokio::test]
 async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
-    // The member is named with the prefix and 1, and `db1` is also a hexadecimal number.
+    // The only member is named `node-1` or `db1`. The latter is also a hexadecimal number.
     for prefix in ["node-", "db"] {
         let cluster = Launcher::new(1).named(prefix).start().await;
         let linearizable = true;
@@ -25,6 +25,8 @@ async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
             let output = run(&line).assert_success();
             assert!(output.contains(&format!("{:x}", member.id)), "{output}");
         }
-        run("member remove nobody").assert_failure(2, &format!("the members are {prefix}1"));
+        let usage_error_code = 2;
+        run("member remove nobody")
+            .assert_failure(usage_error_code, &format!("the members are {prefix}1"));
     }
 }

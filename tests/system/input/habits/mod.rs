@@ -53,8 +53,8 @@ impl Shell {
         self.run(line).assert_success()
     }
 
-    /// Runs the command that was printed after `label`, in a shell that does not know the store's
-    /// address.
+    /// Runs the command that was printed after `label`, and returns its standard output.
+    /// `ETCDCTL_ENDPOINTS` is invalid, so the command must contain the store's address.
     #[track_caller]
     fn run_suggested_command(&self, output: &Finished, label: &str) -> String {
         let text = output.stderr_text();

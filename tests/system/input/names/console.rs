@@ -1,7 +1,4 @@
 //! The commands that the console shows, taken from a real browser and run in a shell.
-//!
-//! `wait_for_element` waits for an XPath to match, and `wait_for_text` for a text. A test returns
-//! early unless its `Need`, a prerequisite with installation advice (`cure`), is met.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -19,6 +16,7 @@ use serde_json::json;
 
 use super::{SHELLS, TestNode, random_names};
 
+const NO_LEASE: i64 = 0;
 const LEASE_TTL_S: i64 = 3600;
 
 fn has_curl() -> bool {
@@ -59,13 +57,15 @@ async fn read_menu_commands(
     row: usize,
     entries: &[&str],
 ) -> BTreeMap<String, String> {
+    // XPath positions start at 1.
     let row = format!("//section[@aria-label='{table}']//tbody/tr[{}]", row + 1);
-    // `innerText` is what people copy.
+    // The script reads `innerText`, which is the text that a user would copy.
     let script = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code')?.innerText ?? '';
         return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
 
     let mut commands = BTreeMap::new();
     for entry in entries {
+        // Open the menu, and then select the entry.
         for button in [
             "@aria-haspopup".to_owned(),
             format!("starts-with(., '{entry}')"),
@@ -131,7 +131,7 @@ async fn commands_change_exactly_their_key() {
         node.put(
             key,
             &format!("{index}\r"),
-            if index == 0 { lease_id } else { 0 },
+            if index == 0 { lease_id } else { NO_LEASE },
         )
         .await;
     }
@@ -142,6 +142,7 @@ async fn commands_change_exactly_their_key() {
     let browser = open_for_editing(&node, "keys").await;
     browser.wait_for_element(r"//button[.='\ufeffk']").await;
     let mut commands = Vec::new();
+    // Collect the put and delete commands that the console shows for each key.
     for row in 1..=keys.len() {
         // Clear the details of the previous key, so that its buttons are not pressed again.
         browser
@@ -166,9 +167,11 @@ async fn commands_change_exactly_their_key() {
         commands.push((key, put, read_dialog_command(&browser).await));
     }
 
+    // Each command must change its own key and no other.
     for ((key, put, del), shell) in commands.into_iter().zip(SHELLS.iter().cycle()) {
         node.run_in_shell(shell, &put);
-        expected.get_mut(key).unwrap().0 = b"new".into();
+        let (expected_value, _lease) = expected.get_mut(key).unwrap();
+        *expected_value = b"new".into();
         assert_eq!(read_all_keys(&node).await, expected, "{put}");
 
         node.run_in_shell(shell, &del);
@@ -261,6 +264,7 @@ async fn commands_change_exactly_their_user_or_role() {
         .users;
     assert_eq!(listed_users.len(), names.len());
 
+    // Each role has the name of its user, so both tables have the same order.
     let mut users = Vec::new();
     let mut roles = Vec::new();
     for (index, name) in listed_users.iter().enumerate() {
@@ -271,7 +275,9 @@ async fn commands_change_exactly_their_user_or_role() {
         roles.push((name.clone(), commands));
     }
 
-    let paste = |index: usize, line: &str| node.run_in_shell(SHELLS[index % 2], line);
+    // Run the commands, alternating between the shells. A deletion must leave exactly the users or
+    // roles of the later rows.
+    let paste = |index: usize, line: &str| node.run_in_shell(SHELLS[index % SHELLS.len()], line);
     for (index, (name, commands)) in users.iter().enumerate() {
         paste(index, &commands["Revoke"]);
         let user = client

@@ -1,4 +1,5 @@
-//! Names in terminals, and in commands that people paste.
+//! Names with special characters are escaped in terminal output, and quoted in the commands that
+//! users paste into a shell.
 
 mod console;
 mod numbers;
@@ -14,12 +15,12 @@ use quorate_harness::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-/// Debian's `sh` knows little more than POSIX requires.
+/// The shells in which commands are run. Debian's `sh` supports little more than POSIX requires.
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
 /// A cluster of one node.
 struct TestNode {
-    node: Process,
+    process: Process,
     client: Client,
     url: String,
     dir: tempfile::TempDir,
@@ -40,7 +41,7 @@ impl TestNode {
             format!("--listen-peer-urls={peer}"),
         ];
         args.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        let node = Process::start("node", dir.path(), args);
+        let process = Process::start("node", dir.path(), args);
 
         let mut config = Config::new([url.clone()]);
         config.request_timeout = DEADLINE;
@@ -55,7 +56,7 @@ impl TestNode {
         .await;
 
         TestNode {
-            node,
+            process,
             client,
             url,
             dir,
@@ -83,12 +84,12 @@ impl TestNode {
         command.env("ETCDCTL_ENDPOINTS", &self.url).args(args).run()
     }
 
-    /// What `quorate ARGS` prints. It must succeed.
+    /// Runs `quorate ARGS`, which must succeed, and returns its standard output.
     fn output(&self, args: &[&str]) -> String {
         self.run(args).assert_success()
     }
 
-    /// What lines print if they are pasted into a shell. They must succeed.
+    /// Runs `lines`, which must succeed, in `shell`, and returns their standard output.
     fn run_in_shell(&self, shell: &str, lines: &str) -> String {
         self.command(shell)
             .args(["-ec", lines])
@@ -114,7 +115,7 @@ impl TestNode {
     }
 }
 
-/// Different names, made of what shells, terminals and our own commands treat specially.
+/// Returns distinct names, made of strings that are special to shells, terminals or `quorate`.
 fn random_names(seed: u64, count: usize) -> Vec<String> {
     const PIECES: [&str; 26] = [
         "a",

@@ -1,4 +1,5 @@
-//! Revisions and IDs that one part prints and another one reads.
+//! Revisions and IDs can be copied between the console, the command line and the JSON API, although
+//! each of them prints numbers differently.
 
 use quorate_harness::put;
 
@@ -10,7 +11,7 @@ const LEASE_TTL_S: i64 = 600;
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
     let node = TestNode::start("n1", &[]).await;
-    // The console prints revisions from 1,000 on with a comma. Get there with 50 writes at a time.
+    // The console prints revisions from 1,000 on with a comma. Write 1,000 times, 50 at a time.
     let mut writes = tokio::task::JoinSet::new();
     for _ in 0..1000 {
         let client = node.client.clone();
@@ -28,9 +29,9 @@ async fn revisions_can_be_copied_from_the_console() {
         node.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
         "k\nold\n"
     );
-    let rest = quorate_harness::Browser::new(node.url.clone());
+    let http_client = quorate_harness::Browser::new(node.url.clone());
     assert_eq!(
-        rest.page("/v1/kv/k?rev=1,002").await.unwrap(),
+        http_client.page("/v1/kv/k?rev=1,002").await.unwrap(),
         (200, "old".to_owned())
     );
 
@@ -62,10 +63,11 @@ async fn ids_can_be_copied_from_json() {
     for id in [7_587_883_297_451_550_223, -7_587_883_297_451_550_223] {
         node.client.lease_grant(LEASE_TTL_S, id).await.unwrap();
         let listed = node.output(&["lease", "list"]);
-        let printed = listed.lines().nth(1).unwrap();
-        node.output(&["put", "k", "v", "--lease", printed]);
+        // The first line has the number of leases.
+        let hex_id = listed.lines().nth(1).unwrap();
+        node.output(&["put", "k", "v", "--lease", hex_id]);
         let revoked = node.output(&["lease", "revoke", "--", &id.to_string()]);
-        assert_eq!(revoked, format!("lease {printed} revoked\n"));
+        assert_eq!(revoked, format!("lease {hex_id} revoked\n"));
     }
 
     let linearizable = true;
@@ -106,18 +108,19 @@ async fn a_short_id_stays_hexadecimal() {
         "lease 0000000000001234 revoked\n"
     );
 
-    let hint = |args: &[&str]| String::from_utf8(node.run(args).stderr).unwrap();
+    // Now only the lease with the decimal ID 1234 exists, so errors suggest its hexadecimal ID.
+    let stderr_of = |args: &[&str]| String::from_utf8(node.run(args).stderr).unwrap();
     for command in ["revoke", "timetolive", "keep-alive"] {
-        let stderr = hint(&["lease", command, "1234"]);
+        let stderr = stderr_of(&["lease", command, "1234"]);
         assert!(
             stderr.contains("the lease that is 1234 in JSON is 00000000000004d2"),
             "{stderr}"
         );
     }
-    assert!(hint(&["put", "k", "v", "--lease", "1234"]).contains("4d2"));
+    assert!(stderr_of(&["put", "k", "v", "--lease", "1234"]).contains("4d2"));
 
     node.output(&["lease", "revoke", "4d2"]);
-    assert!(!hint(&["lease", "revoke", "1234"]).contains("4d2"));
+    assert!(!stderr_of(&["lease", "revoke", "1234"]).contains("4d2"));
 }
 
 #[tokio::test]

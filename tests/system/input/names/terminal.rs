@@ -18,13 +18,13 @@ fn assert_escaped(context: &str, printed: &[u8]) {
 #[tokio::test]
 async fn names_are_escaped_in_terminal_output() {
     let mut node = TestNode::start(HOSTILE_NAME, &[&format!("--zone={HOSTILE_NAME}")]).await;
-    let to_args = |line: &'static str| -> Vec<&str> {
+    let args_with_hostile_name = |line: &'static str| -> Vec<&str> {
         line.split(' ')
             .map(|word| if word == "NAME" { HOSTILE_NAME } else { word })
             .collect()
     };
     let assert_shows_name = |line| {
-        let printed = node.output(&to_args(line));
+        let printed = node.output(&args_with_hostile_name(line));
         assert_escaped(line, printed.as_bytes());
         assert!(printed.contains(ESCAPED_NAME), "{line}: {printed}");
     };
@@ -50,7 +50,8 @@ async fn names_are_escaped_in_terminal_output() {
         "role get NAME",
     ] {
         for output_format in ["simple", "table", "json", "fields"] {
-            let output = node.run(&[&to_args(line)[..], &["-w", output_format]].concat());
+            let output =
+                node.run(&[&args_with_hostile_name(line)[..], &["-w", output_format]].concat());
             assert_escaped(line, &output.stdout);
             let printed = String::from_utf8(output.stdout).unwrap();
             match output_format {
@@ -78,9 +79,9 @@ async fn names_are_escaped_in_terminal_output() {
     ];
     cleanup_commands.into_iter().for_each(assert_shows_name);
 
-    node.node.terminate(DEADLINE).await;
-    assert_escaped("the log", node.node.log().as_bytes());
-    assert!(node.node.log().contains(ESCAPED_NAME));
+    node.process.terminate(DEADLINE).await;
+    assert_escaped("the log", node.process.log().as_bytes());
+    assert!(node.process.log().contains(ESCAPED_NAME));
 
     let recover = node.command(quorate_path()).args(["recover", "data"]).run();
     for printed in [recover.stdout, recover.stderr] {
@@ -102,6 +103,7 @@ async fn errors_are_escaped_in_terminal_output() {
         let output = node.run(args);
         assert_escaped(args[0], &output.stdout);
         assert_escaped(args[0], &output.stderr);
+        // An unescaped newline in the name would add a line.
         assert_eq!(
             String::from_utf8(output.stderr).unwrap().lines().count(),
             2,
@@ -131,13 +133,13 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
         ]);
         assert_escaped("member add", printed.as_bytes());
 
-        let (added, lines) = printed.split_once("\n\n").unwrap();
+        let (confirmation, settings) = printed.split_once("\n\n").unwrap();
         let expected_members = [
             format!("{first_name}={}", members[0].peer_ur_ls[0]),
             format!("{name}={peer}"),
         ];
         for shell in SHELLS {
-            let (member_name, cluster) = node.eval_member_settings(shell, lines);
+            let (member_name, cluster) = node.eval_member_settings(shell, settings);
             assert_eq!(member_name, name);
             let mut cluster: Vec<&str> = cluster.split(',').collect();
             // The order depends on the member IDs, so move the first member to the front.
@@ -145,7 +147,8 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
             assert_eq!(cluster, expected_members);
         }
 
-        node.output(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
+        let member_id = confirmation.split_whitespace().nth(1).unwrap();
+        node.output(&["member", "remove", member_id]);
     }
 }
 
@@ -155,11 +158,13 @@ async fn commas_in_names_do_not_split_the_member_list() {
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
     let add = |name| ["member", "add", name, "--learner", "--peer-urls", &peer];
 
+    // A new name with a comma is a usage error.
     assert_eq!(node.run(&add("a,b")).status.code(), Some(2));
     let linearizable = true;
     let members = node.client.member_list(linearizable).await.unwrap().members;
     assert_eq!(members.len(), 1);
 
+    // The existing name has a comma, so the printed settings use the member's ID in its place.
     let printed = node.output(&add("Zoë 2"));
     assert!(printed.contains("\nETCD_NAME=\"Zoë 2\"\n"), "{printed}");
     assert!(

@@ -1,4 +1,5 @@
-//! Gives secrets to everything that reads one, in ways that fail, and searches all output for them.
+//! Passes known secrets to every command that reads one, mostly in ways that make the command fail,
+//! and checks that no output contains them.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use quorate_harness::{eventually, free_ports};
@@ -10,7 +11,10 @@ const PASSWORD: &str = "cAnary7Qx2Lm9Zt4Vb";
 const PIECE_BYTES: usize = 9;
 
 /// Searches for pieces of secrets.
-struct LeakDetector(Vec<String>);
+struct LeakDetector {
+    /// Each piece in each encoding, normalized.
+    pieces: Vec<String>,
+}
 
 impl LeakDetector {
     /// Searches for `PASSWORD`, and for the private key in a PEM file, both as text and as bytes.
@@ -29,13 +33,15 @@ impl LeakDetector {
         let pieces = secrets
             .into_iter()
             .flat_map(|secret| secret.windows(PIECE_BYTES));
-        LeakDetector(pieces.flat_map(encodings).collect())
+        LeakDetector {
+            pieces: pieces.flat_map(encodings).collect(),
+        }
     }
 
     #[track_caller]
     fn assert_no_leak(&self, context: &str, output: &str) {
         let normalized = normalize(output);
-        let found = self.0.iter().find(|piece| normalized.contains(*piece));
+        let found = self.pieces.iter().find(|piece| normalized.contains(*piece));
         assert_eq!(found, None, "{context}:\n{output}");
     }
 }
@@ -51,7 +57,7 @@ fn encodings(bytes: &[u8]) -> [String; 4] {
     .map(|text| normalize(&text))
 }
 
-/// Text without letter case, and without what separates bytes and lines.
+/// Converts `text` to lower case, and removes line breaks and the separators of byte dumps.
 fn normalize(text: &str) -> String {
     text.replace("\\n", "")
         .replace("0x", "")
@@ -59,7 +65,7 @@ fn normalize(text: &str) -> String {
         .to_lowercase()
 }
 
-/// A directory with certificates, where `key` has a private key.
+/// Returns a shell whose directory has the files `cert` and `key`, and a detector for that key.
 fn setup_with_key() -> (Shell, LeakDetector) {
     let shell = Shell::new();
     shell
@@ -69,7 +75,7 @@ fn setup_with_key() -> (Shell, LeakDetector) {
     (shell, detector)
 }
 
-/// Runs commands that must fail, or print their help.
+/// Runs commands and checks their output for secrets. All but the help commands must fail.
 fn assert_commands_leak_nothing(shell: &Shell, detector: &LeakDetector, commands: &[String]) {
     for command in commands {
         let outcome = shell.run(&format!(
@@ -108,7 +114,7 @@ fn detector_finds_a_key_in_every_encoding() {
     ] {
         let output = normalize(&shell.run(print).unwrap());
         assert!(
-            detector.0.iter().any(|piece| output.contains(piece)),
+            detector.pieces.iter().any(|piece| output.contains(piece)),
             "{print}"
         );
     }
@@ -204,7 +210,7 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
         assert_commands_leak_nothing(&shell, &detector, &commands);
     }
 
-    let commands = [
+    let auth_token_prefixes = [
         "",
         "jwt,",
         "jwt,sign-method=",
@@ -215,7 +221,7 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
     assert_commands_leak_nothing(
         &shell,
         &detector,
-        &commands.map(|start| format!("{node} --auth-token {start}{PASSWORD}")),
+        &auth_token_prefixes.map(|prefix| format!("{node} --auth-token {prefix}{PASSWORD}")),
     );
 }
 

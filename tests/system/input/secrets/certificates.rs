@@ -1,5 +1,5 @@
-//! Forms of certificates that Go accepts, each with every fault that must be noticed. etcd and
-//! etcdctl must agree.
+//! Combines each form of certificate that Go accepts with each fault that verification must detect.
+//! The same cases run against etcd and etcdctl, which must accept and reject the same chains.
 //!
 //! A `CertForm` is a way to write a certificate: plain, as X.509 version 1, marked as a CA, valid
 //! for any usage, with a critical policy, or with the last three together (`Mixed`). `oracle`
@@ -29,10 +29,9 @@ use super::{
     issuing::{CertForm, CertSubject, encode_pem, with_signature_of},
 };
 
-/// Versions of TLS.
 type TlsVersions = &'static [&'static SupportedProtocolVersion];
 const ALL_TLS_VERSIONS: TlsVersions = &[&TLS12, &TLS13];
-/// etcd 3.5.1 has no other.
+/// etcd 3.5.1 supports only TLS 1.2.
 const ETCD_TLS_VERSIONS: TlsVersions = &[&TLS12];
 
 const FORMS: [CertForm; 6] = [
@@ -47,13 +46,15 @@ const FORMS: [CertForm; 6] = [
 /// What is special about a chain, besides the form of its first certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ChainVariant {
-    None,
+    /// The trusted CA issues the leaf directly.
+    IssuedByCa,
     Intermediate,
+    /// The intermediate CA has the form `CertForm::Mixed`.
     MixedIntermediate,
     OtherCa,
     OtherCaOfSameName,
     /// The signature is that of the same certificate with another name.
-    Renamed,
+    RenamedAfterSigning,
     /// The signature is that of the same certificate in the plain form.
     FormChangedAfterSigning,
     IntermediateFormChangedAfterSigning,
@@ -66,8 +67,8 @@ enum ChainVariant {
     WrongHost,
     WrongUsage,
     UnknownCriticalExtension,
-    ExcludedName,
-    IssuerIsNoCa,
+    NameConstraintViolated,
+    IssuerIsNotCa,
     IssuerHasVersion1,
     PathTooLong,
 }
@@ -75,12 +76,12 @@ enum ChainVariant {
 const CHAIN_VARIANTS: [ChainVariant; 21] = {
     use ChainVariant::*;
     [
-        None,
+        IssuedByCa,
         Intermediate,
         MixedIntermediate,
         OtherCa,
         OtherCaOfSameName,
-        Renamed,
+        RenamedAfterSigning,
         FormChangedAfterSigning,
         IntermediateFormChangedAfterSigning,
         Expired,
@@ -92,8 +93,8 @@ const CHAIN_VARIANTS: [ChainVariant; 21] = {
         WrongHost,
         WrongUsage,
         UnknownCriticalExtension,
-        ExcludedName,
-        IssuerIsNoCa,
+        NameConstraintViolated,
+        IssuerIsNotCa,
         IssuerHasVersion1,
         PathTooLong,
     ]
@@ -105,7 +106,7 @@ struct TestCase {
     /// Presents the chain and signs the handshake.
     cert_resolver: Arc<SingleCertAndKey>,
     /// The certificate of the chain that belongs on the revocation list, if any.
-    revoked: Option<CertSubject>,
+    cert_to_revoke: Option<CertSubject>,
 }
 
 impl TestCase {
@@ -121,9 +122,8 @@ impl TestCase {
                         form,
                         CertForm::Plain | CertForm::Ca | CertForm::CriticalPolicy
                     ),
-                    ChainVariant::UnknownCriticalExtension | ChainVariant::ExcludedName => {
-                        form != CertForm::Version1
-                    }
+                    ChainVariant::UnknownCriticalExtension
+                    | ChainVariant::NameConstraintViolated => form != CertForm::Version1,
                     _ => true,
                 };
                 if is_possible {
@@ -160,9 +160,9 @@ impl TestCase {
         }
 
         let (issuer, chain) = build_issuer_chain(ca, variant).unzip();
-        let signed = leaf.issued_by(issuer.as_ref().unwrap_or(ca));
+        let original_der = leaf.issued_by(issuer.as_ref().unwrap_or(ca));
         match variant {
-            ChainVariant::Renamed => leaf
+            ChainVariant::RenamedAfterSigning => leaf
                 .params
                 .distinguished_name
                 .push(rcgen::DnType::CommonName, "root"),
@@ -171,7 +171,10 @@ impl TestCase {
         }
 
         // Keep the earlier signature. It is invalid only if the match above has changed the leaf.
-        let leaf_der = with_signature_of(&leaf.issued_by(issuer.as_ref().unwrap_or(ca)), &signed);
+        let leaf_der = with_signature_of(
+            &leaf.issued_by(issuer.as_ref().unwrap_or(ca)),
+            &original_der,
+        );
         let chain = std::iter::once(leaf_der)
             .chain(chain.unwrap_or_default())
             .map(Into::into)
@@ -188,7 +191,7 @@ impl TestCase {
             form,
             variant,
             cert_resolver: Arc::new(CertifiedKey::new(chain, key).into()),
-            revoked: match variant {
+            cert_to_revoke: match variant {
                 ChainVariant::Revoked => Some(leaf),
                 ChainVariant::RevokedIntermediate => issuer,
                 _ => None,
@@ -199,7 +202,7 @@ impl TestCase {
     fn is_valid(&self) -> bool {
         matches!(
             self.variant,
-            ChainVariant::None | ChainVariant::Intermediate | ChainVariant::MixedIntermediate
+            ChainVariant::IssuedByCa | ChainVariant::Intermediate | ChainVariant::MixedIntermediate
         )
     }
 }
@@ -214,10 +217,10 @@ fn build_issuer_chain(
     match variant {
         ChainVariant::MixedIntermediate | ChainVariant::RevokedIntermediate => {}
         ChainVariant::Intermediate => issuer = CertSubject::new("intermediate", CertForm::Ca),
-        ChainVariant::IssuerIsNoCa => issuer.params.is_ca = IsCa::NoCa,
+        ChainVariant::IssuerIsNotCa => issuer.params.is_ca = IsCa::NoCa,
         ChainVariant::IssuerHasVersion1 => issuer.apply_form(CertForm::Version1),
         ChainVariant::ExpiredIntermediate => issuer.params.not_after = date_time_ymd(2000, 1, 1),
-        ChainVariant::ExcludedName => {
+        ChainVariant::NameConstraintViolated => {
             issuer.params.name_constraints = Some(NameConstraints {
                 permitted_subtrees: vec![GeneralSubtree::DnsName("example.com".to_owned())],
                 excluded_subtrees: Vec::new(),
@@ -237,9 +240,9 @@ fn build_issuer_chain(
         }
         ChainVariant::IntermediateFormChangedAfterSigning => {
             let mut issuer = CertSubject::new("intermediate", CertForm::Ca);
-            let signed = issuer.issued_by(ca);
+            let original_der = issuer.issued_by(ca);
             issuer.apply_form(CertForm::CriticalPolicy);
-            let chain = vec![with_signature_of(&issuer.issued_by(ca), &signed)];
+            let chain = vec![with_signature_of(&issuer.issued_by(ca), &original_der)];
             return Some((issuer, chain));
         }
         ChainVariant::PathTooLong => {
@@ -271,7 +274,7 @@ fn write_cert_and_key(shell: &Shell, name: &str, subject: &CertSubject, ca: &Cer
     shell.write(&format!("{name}.key"), subject.key.serialize_pem());
 }
 
-/// Whether the server at a port answers a client.
+/// Whether the server at `port` responds to a client that presents the certificates of `case`.
 fn is_client_accepted(
     port: u16,
     ca: &CertSubject,
@@ -313,7 +316,7 @@ async fn check_client_verification(program: &str, versions: TlsVersions) {
     let cases = TestCase::all(&ca);
     let revoked: Vec<&CertSubject> = cases
         .iter()
-        .filter_map(|case| case.revoked.as_ref())
+        .filter_map(|case| case.cert_to_revoke.as_ref())
         .collect();
     shell.write("ca.crl", ca.revocation_list(&revoked));
 
@@ -363,7 +366,7 @@ async fn check_server_verification(program: &str, versions: TlsVersions) {
     // Clients have no revocation lists.
     for (index, case) in TestCase::all(&ca)
         .iter()
-        .filter(|case| case.revoked.is_none())
+        .filter(|case| case.cert_to_revoke.is_none())
         .enumerate()
     {
         let version = versions[index % versions.len()];
@@ -459,6 +462,7 @@ async fn all_programs_work_with_unusual_certificates() {
     let url = |index: u16| format!("https://127.0.0.1:{}", port + index);
     let server_flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
     let _members = [0, 1].map(|index| {
+        // The second member connects to its peer with the version 1 certificate.
         let command = format!(
             "quorate node --name m{index} --data-dir m{index} --listen-client-urls {client} --advertise-client-urls {client} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster m0={},m1={} {server_flags} \
@@ -505,7 +509,7 @@ async fn all_programs_work_with_unusual_certificates() {
     shell.run(&hello_command("guest")).unwrap_err();
 }
 
-/// As when a new list is appended to a file.
+/// A file has several revocation lists if an operator appends a new list to the old one.
 #[tokio::test]
 async fn every_revocation_list_in_a_file_is_applied() {
     let (shell, ca) = setup_with_ca();
@@ -515,11 +519,11 @@ async fn every_revocation_list_in_a_file_is_applied() {
         &CertSubject::new("server", CertForm::Plain),
         &ca,
     );
-    let [valid, revoked] = [ChainVariant::None, ChainVariant::Revoked]
+    let [valid, revoked] = [ChainVariant::IssuedByCa, ChainVariant::Revoked]
         .map(|variant| TestCase::new(&ca, CertForm::Plain, variant));
     let lists = [
         ca.revocation_list(&[]),
-        ca.revocation_list(&[revoked.revoked.as_ref().unwrap()]),
+        ca.revocation_list(&[revoked.cert_to_revoke.as_ref().unwrap()]),
     ];
     shell.write(
         "ca.crl",

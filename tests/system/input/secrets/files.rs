@@ -1,18 +1,18 @@
-//! Files with certificates and keys as people save them.
+//! Certificate and key files in unusual layouts are loaded, or rejected with the cause.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kv_tls::pem;
 use quorate_harness::free_ports;
 
 use super::{
-    Shell, balancer_flags,
+    Shell, balancer_flags, encode_utf16le,
     issuing::{CertForm, CertSubject, encode_pem},
-    member_flags, utf16,
+    member_flags,
 };
 
 /// Variants of `text` as editors, shells and templates save it.
 fn file_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let big_endian = utf16(text)
+    let big_endian = encode_utf16le(text)
         .chunks(2)
         .flat_map(|unit| [unit[1], unit[0]])
         .collect();
@@ -34,15 +34,15 @@ fn file_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
             format!("\n0 Bag Attributes\n-----\nsubject=CN = front-end 上\n{text}\n"),
         ),
     ];
-    let utf16 = [
-        ("UTF-16", utf16(&text.replace('\n', "\r\n"))),
+    let utf16_layouts = [
+        ("UTF-16", encode_utf16le(&text.replace('\n', "\r\n"))),
         ("UTF-16BE", big_endian),
     ];
 
     texts
         .into_iter()
         .map(|(name, text)| (name, text.into_bytes()))
-        .chain(utf16)
+        .chain(utf16_layouts)
         .collect()
 }
 
@@ -317,17 +317,18 @@ async fn weak_ca_and_weak_signature_are_reported() {
         (1024, "sha256", "its CA has a weak RSA key of 1024 bits"),
         (2048, "sha1", "such as SHA-1"),
     ] {
-        let issue = format!(
+        let issue_script = format!(
             "openssl req -x509 -newkey rsa:{bits} -nodes -subj /CN=ca -keyout ca.key -out ca
              openssl req -new -key server-key.pem -subj /CN=a | openssl x509 -req -{digest} -CA ca -CAkey ca.key -set_serial 1 -extfile names -out cert"
         );
-        shell.run(&issue).unwrap();
+        shell.run(&issue_script).unwrap();
 
         let (_node, port) = shell.start_member(
             "quorate node",
             "https",
             "--cert-file cert --key-file server-key.pem",
         );
+        // Retry until the node is up and the client's error names the cause.
         shell.run_until_success(&format!("quorate health https://127.0.0.1:{port}/livez --cacert ca 2>&1 | tee /dev/stderr | grep '{cause}'")).await;
     }
 }
@@ -342,7 +343,10 @@ async fn jwt_keys_are_accepted_in_all_openssl_formats() {
                 openssl rsa -in rsa -RSAPublicKey_out -out rsa.pub; openssl rsa -in rsa -pubout -out rsa.info";
     shell.run(generate_script).unwrap();
     for file in ["rsa", "rsa.info"] {
-        shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
+        shell.write(
+            file,
+            encode_utf16le(&String::from_utf8(shell.read(file)).unwrap()),
+        );
     }
 
     for options in [
@@ -371,7 +375,10 @@ fn certs_renews_with_a_ca_saved_as_utf16() {
         .run("quorate certs . --host a.example; cp client-ca.pem clean")
         .unwrap();
     for file in ["client-ca.pem", "client-ca-key.pem", "server.pem"] {
-        shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
+        shell.write(
+            file,
+            encode_utf16le(&String::from_utf8(shell.read(file)).unwrap()),
+        );
     }
 
     shell

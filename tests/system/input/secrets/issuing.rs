@@ -17,9 +17,13 @@ use x509_parser::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CertForm {
     Plain,
+    /// X.509 version 1, which has no extensions.
     Version1,
+    /// Marked as a CA.
     Ca,
+    /// Has the extended key usage "any".
     AnyUsage,
+    /// Has a certificate policies extension that is marked critical.
     CriticalPolicy,
     /// Combines the three preceding forms.
     Mixed,
@@ -33,12 +37,14 @@ pub(super) struct CertSubject {
 }
 
 impl CertSubject {
-    /// For 127.0.0.1 and localhost, with a new key and serial number.
+    /// Creates a subject with the common name `name` and a new key, valid for 127.0.0.1 and
+    /// localhost.
     pub(super) fn new(name: &str, form: CertForm) -> CertSubject {
         let mut params =
             CertificateParams::new(["127.0.0.1", "localhost"].map(str::to_owned)).unwrap();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
+        // The high bit keeps the random serial number nonzero and of constant length.
         params.serial_number = Some(
             u64::from(rand::random::<u32>())
                 .wrapping_add(1 << 40)
@@ -63,9 +69,11 @@ impl CertSubject {
             CertForm::AnyUsage => {
                 self.params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
             }
-            // The OID of the certificate policies extension, and the policy 1.2.3.4 in DER.
             CertForm::CriticalPolicy => {
-                self.add_critical_extension(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4])
+                let certificate_policies_oid = [2, 5, 29, 32];
+                // A list that contains only the arbitrary policy 1.2.3.4.
+                let policies_der = [0x30, 7, 0x30, 5, 6, 3, 42, 3, 4];
+                self.add_critical_extension(&certificate_policies_oid, &policies_der)
             }
             CertForm::Mixed => [CertForm::Ca, CertForm::AnyUsage, CertForm::CriticalPolicy]
                 .into_iter()
@@ -96,11 +104,13 @@ impl CertSubject {
         // algorithm and the signature. In version 1, the signed fields lack the first one, which is
         // the version, and the extensions at the end.
         let parts = der_fields(&certificate);
-        let signed = der_sequence(&der_fields(parts[0])[1..7]);
-        let signature = BitString::new(0, &ca.key.sign(&signed).unwrap())
+        let (v3_fields, algorithm) = (der_fields(parts[0]), parts[1]);
+        let v1_fields = der_sequence(&v3_fields[1..7]);
+        let unused_bits = 0;
+        let signature = BitString::new(unused_bits, &ca.key.sign(&v1_fields).unwrap())
             .to_der_vec()
             .unwrap();
-        der_sequence(&[&signed, parts[1], &signature])
+        der_sequence(&[&v1_fields, algorithm, &signature])
     }
 
     /// A revocation list in DER.
@@ -129,9 +139,10 @@ impl CertSubject {
 
 /// A certificate with the signature of another one.
 pub(super) fn with_signature_of(certificate: &[u8], other: &[u8]) -> Vec<u8> {
-    let original = der_fields(certificate);
-    let other = der_fields(other);
-    der_sequence(&[original[0], other[1], other[2]])
+    let signed_fields = der_fields(certificate)[0];
+    let other_parts = der_fields(other);
+    let (algorithm, signature) = (other_parts[1], other_parts[2]);
+    der_sequence(&[signed_fields, algorithm, signature])
 }
 
 /// DER as PEM, with 48 bytes or 64 characters per line.

@@ -1,4 +1,5 @@
-//! Certificates, keys and passwords: the forms that are accepted, and that no secret is ever shown.
+//! Tests which forms of certificates, keys and passwords are accepted, and that no secret is ever
+//! printed.
 
 mod canaries;
 mod certificates;
@@ -56,7 +57,7 @@ impl Shell {
         eventually(script, || std::future::ready(self.run(script))).await
     }
 
-    /// Starts a server.
+    /// Starts `command` in the background. Its output goes to `NAME.log`.
     fn start(&self, name: &str, command: &str) -> Process {
         let arguments = self.bash_args(&format!("exec {command}"));
         Process::start_program(Path::new("/bin/bash"), name, self.dir(), arguments)
@@ -70,7 +71,7 @@ impl Shell {
     }
 }
 
-/// The flags of a single member that serves clients at a port, and has the next one for peers.
+/// The flags of a single member that serves clients at `port`, and peers at the next port.
 fn member_flags(scheme: &str, port: u16) -> String {
     let client = format!("{scheme}://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", port + 1);
@@ -80,14 +81,14 @@ fn member_flags(scheme: &str, port: u16) -> String {
     )
 }
 
-/// The flags of a balancer that serves clients at a port, and has the next two for its pages.
+/// The flags of a balancer that serves clients at `port`, and HTTP and statistics at the next two.
 fn balancer_flags(port: u16) -> String {
     let [client, http, stats] = [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
     format!("--listen-client {client} --listen-http {http} --listen-stats {stats}")
 }
 
-/// Text as Windows PowerShell saves it.
-fn utf16(text: &str) -> Vec<u8> {
+/// Encodes `text` with a byte order mark, as Windows PowerShell saves it.
+fn encode_utf16le(text: &str) -> Vec<u8> {
     format!("\u{feff}{text}")
         .encode_utf16()
         .flat_map(u16::to_le_bytes)

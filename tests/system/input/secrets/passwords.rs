@@ -7,7 +7,7 @@ use kv_client::{Client, Config, Credentials, LoginArgs};
 use kv_proto::etcdserverpb::RangeRequest;
 use quorate_harness::{DEADLINE, Process, eventually, free_ports};
 
-use super::{Shell, member_flags, utf16};
+use super::{Shell, encode_utf16le, member_flags};
 
 /// A node with authentication.
 struct Fixture {
@@ -82,7 +82,7 @@ impl Fixture {
     }
 }
 
-/// What the balancer and the web app log in with.
+/// Reads credentials as the balancer and the web app do for `--user` and `--password-file`.
 fn credentials_from_file(user: &str, file: &Path) -> Credentials {
     let args = LoginArgs {
         user: Some(user.to_owned()),
@@ -102,7 +102,7 @@ async fn password_from_a_file_matches_the_typed_one_in_every_encoding() {
     let files = [
         PASSWORD.into(),
         format!("{PASSWORD}\r\n").into_bytes(),
-        utf16(&format!("{PASSWORD}\r\n")),
+        encode_utf16le(&format!("{PASSWORD}\r\n")),
         format!("\u{feff}{PASSWORD}\n").into_bytes(),
     ];
     for (index, bytes) in files.into_iter().enumerate() {
@@ -124,7 +124,7 @@ async fn password_from_a_file_matches_the_typed_one_in_every_encoding() {
     let script = format!(
         "user add scripted --interactive=false\r\n{PASSWORD}\r\nuser grant-role scripted root\r\n"
     );
-    fixture.shell.write("script", utf16(&script));
+    fixture.shell.write("script", encode_utf16le(&script));
     fixture.run_as_root("repl < script").unwrap();
     fixture
         .assert_login_succeeds(Credentials::new("scripted", Some(PASSWORD)))
@@ -209,7 +209,8 @@ async fn client_survives_password_rotation_in_either_order() {
             error.to_string().contains("authentication failed"),
             "{change}: {error}"
         );
-        // A refusal would tell the caller that retrying is pointless.
+        // The error must be retryable, because the file may yet be updated. `is_refusal` would tell
+        // the caller to give up.
         assert!(!error.is_refusal(), "{change}: {error}");
     }
 
