@@ -14,13 +14,14 @@ const SECRET: &str = "private-value";
 
 /// Requests that must return `SECRET`, unlike the generic ones of `requests_to_all_routes`. The
 /// first write of `SECRET` has revision 2.
-fn requests_for_the_value() -> Vec<(String, Value)> {
+fn requests_returning_secret() -> Vec<(String, Value)> {
     let key = STANDARD.encode(KEY);
+    // In base64, `AA==` is the byte 0.
     let all_keys = json!({"key": "AA==", "range_end": "AA=="});
-    let reads =
+    let repeat_read =
         |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
     // The key is read after 150 other operations, but a line of the audit log lists at most 128.
-    let nested_txn = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
+    let nested_txn = json!({"success": [{"request_txn": {"success": repeat_read("a", 100)}}, {"request_txn": {"success": ([repeat_read("b", 50), repeat_read(KEY, 1)].concat())}}]});
     let other_keys: Vec<Value> = (0..50)
         .map(|n| json!({"key": format!("a/{n}"), "value": "1"}))
         .collect();
@@ -56,15 +57,18 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
         ("POST /v3/kv/put", json!({"key": key, "prev_kv": true})),
         (
             "POST /v3/kv/deleterange",
+            // The range from `p` to `q`.
             json!({"key": "cA==", "range_end": "cQ==", "prev_kv": true}),
         ),
     ];
-    requests.map(|(line, body)| (line.to_owned(), body)).into()
+    requests
+        .map(|(route, body)| (route.to_owned(), body))
+        .into()
 }
 
-/// Each route that the node documents, with a body that names the key in all usual ways. So a new
-/// route is tried without being listed.
-fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
+/// A generic request for each route in the OpenAPI document, so that new routes are tested
+/// automatically. The body names `KEY` and sets the fields that usually make a route return data.
+fn requests_to_all_routes(openapi: &Value) -> Vec<(String, Value)> {
     let body = json!({"key": STANDARD.encode(KEY), "prev_kv": true, "keys": true});
     // Skip the routes whose effects would break the rest of the test.
     let skipped = [
@@ -76,14 +80,14 @@ fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
     ];
 
     let mut requests = Vec::new();
-    for (path, item) in document["paths"].as_object().unwrap() {
+    for (path, item) in openapi["paths"].as_object().unwrap() {
         if skipped.iter().any(|part| path.contains(part)) {
             continue;
         }
         for method in ["get", "post"] {
             if item.get(method).is_some() {
-                let line = format!("{} {}", method.to_uppercase(), path.replace("{key}", KEY));
-                requests.push((line, body.clone()));
+                let route = format!("{} {}", method.to_uppercase(), path.replace("{key}", KEY));
+                requests.push((route, body.clone()));
             }
         }
     }
@@ -92,8 +96,8 @@ fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
 
 /// Whether the response contains the value. A stream is read until the value arrives or the timeout
 /// expires.
-async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: Duration) -> bool {
-    let (method, target) = line.split_once(' ').unwrap();
+async fn response_contains_secret(url: &str, route: &str, body: &Value, timeout: Duration) -> bool {
+    let (method, target) = route.split_once(' ').unwrap();
     let request = reqwest::Client::new()
         .request(method.parse().unwrap(), format!("{url}{target}"))
         .timeout(timeout);
@@ -101,10 +105,10 @@ async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: 
         return false;
     };
 
-    // Within a longer text in base64, the value can begin at three offsets. Nine bytes encode
-    // without padding.
-    let shifted = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
-    let encodings = Vec::from_iter(shifted.chain([SECRET.to_owned()]));
+    // If the secret is part of longer data, its base64 form depends on its offset modulo 3. So
+    // search for a part of it in each alignment. Nine bytes encode without padding.
+    let base64_parts = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
+    let encodings = Vec::from_iter(base64_parts.chain([SECRET.to_owned()]));
 
     let mut received = String::new();
     while let Ok(Some(chunk)) = response.chunk().await {
@@ -120,14 +124,14 @@ async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: 
 /// snapshot contains all keys.
 fn covers_the_key(line: &Value) -> bool {
     // `Data` decodes a key that is logged as text or in base64.
-    let bytes = |field: &Value| {
+    let decode = |field: &Value| {
         serde_json::from_value::<Data>(field.clone())
             .unwrap_or_default()
             .0
     };
 
     let is_in_range =
-        KeyRange::new(&bytes(&line["key"]), &bytes(&line["range_end"])).contains(KEY.as_bytes());
+        KeyRange::new(&decode(&line["key"]), &decode(&line["range_end"])).contains(KEY.as_bytes());
     is_in_range
         || line["action"] == "Snapshot"
         || line["operations"]
@@ -167,7 +171,7 @@ async fn every_returned_value_has_an_audit_line() {
 
     let url = node.endpoints();
     let http = reqwest::Client::new();
-    let document = http
+    let openapi = http
         .get(format!("{url}/openapi.json"))
         .send()
         .await
@@ -175,18 +179,21 @@ async fn every_returned_value_has_an_audit_line() {
         .json()
         .await
         .unwrap();
-    let expected = requests_for_the_value()
+    // Each request is paired with whether it must return the secret.
+    let specific_requests = requests_returning_secret()
         .into_iter()
         .map(|request| (request, true));
-    let documented = requests_to_all_routes(&document)
+    let generic_requests = requests_to_all_routes(&openapi)
         .into_iter()
         .map(|request| (request, false));
 
-    let mut routes_with_value = BTreeSet::new();
-    for (number, (request, is_expected)) in expected.chain(documented).enumerate() {
+    let mut routes_with_secret = BTreeSet::new();
+    for (number, (request, must_return_secret)) in
+        specific_requests.chain(generic_requests).enumerate()
+    {
         let (route, body) = request;
         // Deleting these keys marks where the lines of this request begin and end in the log.
-        let [begin, end] = ["begin", "end"].map(|mark| format!("~{mark}{number}"));
+        let [begin_key, end_key] = ["begin", "end"].map(|mark| format!("~{mark}{number}"));
         http.put(format!("{url}/v1/kv/{KEY}"))
             .body(SECRET)
             .send()
@@ -194,44 +201,44 @@ async fn every_returned_value_has_an_audit_line() {
             .unwrap()
             .error_for_status()
             .unwrap();
-        http.delete(format!("{url}/v1/kv/{begin}"))
+        http.delete(format!("{url}/v1/kv/{begin_key}"))
             .send()
             .await
             .unwrap();
 
         // A generic request may open a stream that never sends the value, so it gets little time.
-        let timeout = if is_expected {
+        let timeout = if must_return_secret {
             DEADLINE
         } else {
             Duration::from_secs(1)
         };
-        let is_returned = response_contains_secret(&url, &route, &body, timeout).await;
+        let has_returned_secret = response_contains_secret(&url, &route, &body, timeout).await;
         assert!(
-            is_returned || !is_expected,
+            has_returned_secret || !must_return_secret,
             "{route} does not return the value"
         );
 
-        http.delete(format!("{url}/v1/kv/{end}"))
+        http.delete(format!("{url}/v1/kv/{end_key}"))
             .send()
             .await
             .unwrap();
-        let lines = wait_for_audit_line(&audit_log, &end).await;
+        let lines = wait_for_audit_line(&audit_log, &end_key).await;
         let request_lines: Vec<&Value> = lines
             .iter()
-            .skip_while(|line| line["key"] != begin)
+            .skip_while(|line| line["key"] != begin_key)
             .collect();
         assert!(
-            !is_returned || request_lines.iter().any(|line| covers_the_key(line)),
+            !has_returned_secret || request_lines.iter().any(|line| covers_the_key(line)),
             "{route}: {request_lines:?}"
         );
-        if is_returned {
-            routes_with_value.insert(route);
+        if has_returned_secret {
+            routes_with_secret.insert(route);
         }
     }
 
     // A snapshot contains the value, so this shows that the responses were really searched.
     assert!(
-        routes_with_value.contains("POST /v3/maintenance/snapshot"),
-        "{routes_with_value:?}"
+        routes_with_secret.contains("POST /v3/maintenance/snapshot"),
+        "{routes_with_secret:?}"
     );
 }

@@ -26,6 +26,7 @@ struct ChaosRun {
     report: String,
 }
 
+/// The directory for the files of a run, which is named after its arguments.
 fn output_dir(dir: &Path, args: &[&str]) -> PathBuf {
     dir.join(args.join("-").replace('/', "-"))
 }
@@ -67,6 +68,7 @@ fn run_chaos(dir: &Path, args: &[&str]) -> ChaosRun {
     }
 }
 
+/// Runs `quorate chaos ARGS`, which must pass after injecting exactly `fault_count` faults.
 fn assert_chaos_passes(dir: &Path, args: &[&str], fault_count: usize) -> ChaosRun {
     let run = run_chaos(dir, args);
 
@@ -83,7 +85,8 @@ fn assert_chaos_passes(dir: &Path, args: &[&str], fault_count: usize) -> ChaosRu
     run
 }
 
-/// Whether a record is the read of a restored cluster. No other one has a revision.
+/// Whether a record of the history is the final read of a restored cluster, which is the only read
+/// that specifies a revision.
 fn is_restored_cluster_read(record: &Value) -> bool {
     record["request"]["read"]["revision"].is_u64()
 }
@@ -92,7 +95,7 @@ fn is_watch(record: &Value) -> bool {
     record["request"].get("watch").is_some()
 }
 
-/// When the last of the selected operations ended.
+/// When the last of the selected operations ended, apart from the read of a restored cluster.
 fn last_end_ns(history: &[Value], is_selected: fn(&Value) -> bool) -> Option<u64> {
     history
         .iter()
@@ -104,29 +107,35 @@ fn last_end_ns(history: &[Value], is_selected: fn(&Value) -> bool) -> Option<u64
 #[test]
 fn killed_or_paused_leader_loses_no_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let run = assert_chaos_passes(dir.path(), &["kill-leader", "--rounds", "3"], 3);
+    let fault_count = 3;
+    let run = assert_chaos_passes(dir.path(), &["kill-leader", "--rounds", "3"], fault_count);
 
+    // `leads` says that the killed node was the leader.
     assert!(
         run.faults
             .iter()
             .all(|fault| fault["fault"]["kind"] == "kill" && fault["fault"]["leads"] == true)
     );
+    // A gap is the time for which a fault has interrupted writes.
     let gaps = run.verdict["summary"]["gaps_ms"].as_array().unwrap();
     assert!(
         gaps.len() == 3 && gaps.iter().all(|gap| gap.as_f64().unwrap() > 100.0),
         "every fault must interrupt writes: {gaps:?}"
     );
 
-    assert_chaos_passes(dir.path(), &["pause", "--rounds", "1"], 1);
-    // `output_dir` names the directory of a run after its arguments.
-    assert_empty_history_is_inconclusive(&dir.path().join("pause---rounds-1"));
+    let pause_args = ["pause", "--rounds", "1"];
+    let fault_count = 1;
+    assert_chaos_passes(dir.path(), &pause_args, fault_count);
+    assert_empty_history_is_inconclusive(&output_dir(dir.path(), &pause_args));
 }
 
 #[test]
 fn the_report_has_a_fault_and_its_diagnosis() {
     let dir = tempfile::tempdir().unwrap();
     // With `--diagnosis`, the run also checks that `quorate status` reports the fault.
-    let run = assert_chaos_passes(dir.path(), &["pause", "--rounds", "1", "--diagnosis"], 1);
+    let args = ["pause", "--rounds", "1", "--diagnosis"];
+    let fault_count = 1;
+    let run = assert_chaos_passes(dir.path(), &args, fault_count);
     assert!(run.report.contains("member-hangs"), "{}", run.report);
 }
 
@@ -160,10 +169,11 @@ fn partitioned_leader_loses_no_writes() {
         return;
     }
 
+    let fault_count = 2;
     assert_chaos_passes(
         dir.path(),
         &["partition", "--rounds", "2", "--shape", "symmetric"],
-        2,
+        fault_count,
     );
 }
 
@@ -180,7 +190,8 @@ fn a_node_whose_disk_was_full_recovers_automatically() {
         return;
     }
 
-    assert_chaos_passes(dir.path(), &["full-disk", "--rounds", "2"], 2);
+    let fault_count = 2;
+    assert_chaos_passes(dir.path(), &["full-disk", "--rounds", "2"], fault_count);
 }
 
 #[test]
@@ -190,7 +201,8 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
     };
 
     let dir = tempfile::tempdir().unwrap();
-    // How many writes the restored cluster lacks depends on the speed of the machine.
+    // `--lack` is how many milliseconds of writes the restored cluster may lose. It is generous,
+    // because the loss depends on the speed of the machine.
     let args = [
         "lose-cluster",
         "--rounds",
@@ -200,7 +212,8 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
         &format!("--minio={minio}"),
     ];
     // The loss of the cluster is a third fault, after those of the two rounds.
-    let mut history = assert_chaos_passes(dir.path(), &args, 3).history;
+    let fault_count = 3;
+    let mut history = assert_chaos_passes(dir.path(), &args, fault_count).history;
 
     // Remove a key from the recorded read of the restored cluster, and check the run again.
     let restored = history

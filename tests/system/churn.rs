@@ -16,11 +16,10 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-/// Number of changes by default.
-const DEFAULT_CHANGES: usize = 8;
-/// Number of machines. At least three of them are running at any time.
-const MACHINES: usize = 6;
-const INITIAL_MEMBERS: usize = 3;
+const DEFAULT_CHANGE_COUNT: usize = 8;
+/// At least three of the machines are running at any time.
+const MACHINE_COUNT: usize = 6;
+const INITIAL_MEMBER_COUNT: usize = 3;
 /// Timeout for the cluster to settle after a change. This includes the removal of a dead member.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a process to end.
@@ -57,11 +56,11 @@ impl TestCluster {
             "--reap-after=8s",
             "--snapshot-count=200",
         ];
-        let mut cluster = Launcher::new(MACHINES)
-            .joining(INITIAL_MEMBERS)
+        let mut cluster = Launcher::new(MACHINE_COUNT)
+            .joining(INITIAL_MEMBER_COUNT)
             .flags(flags)
             .prepare();
-        for node in &mut cluster.nodes[..INITIAL_MEMBERS] {
+        for node in &mut cluster.nodes[..INITIAL_MEMBER_COUNT] {
             node.start_again();
         }
 
@@ -78,7 +77,6 @@ impl TestCluster {
     async fn wait_until_settled(&mut self) {
         let wait = Wait::new("the cluster settles", SETTLE_TIMEOUT);
         while let Err(reason) = self.check_settled().await {
-            // Panics if a node has exited unexpectedly.
             self.cluster.check();
             wait.pause(reason).await.unwrap();
         }
@@ -128,12 +126,12 @@ impl TestCluster {
     fn possible_changes(&self) -> Vec<Change> {
         let running = self.cluster.running().len();
         let mut possible = vec![Change::Restart, Change::Wipe];
-        if running < MACHINES {
+        if running < MACHINE_COUNT {
             // Listing it twice makes a join more likely, because three kinds of changes shrink the
             // cluster.
             possible.extend([Change::Join, Change::Join]);
         }
-        if running > INITIAL_MEMBERS {
+        if running > INITIAL_MEMBER_COUNT {
             possible.extend([Change::Remove, Change::Leave, Change::Die]);
         }
         possible
@@ -177,7 +175,7 @@ impl TestCluster {
 struct WriteLoad {
     /// Locked to pause the writes.
     pause_lock: Arc<Mutex<()>>,
-    written: Arc<AtomicUsize>,
+    acknowledged_count: Arc<AtomicUsize>,
     longest_write: Arc<Mutex<Duration>>,
     stop: Arc<AtomicBool>,
     writer: JoinHandle<()>,
@@ -186,19 +184,19 @@ struct WriteLoad {
 impl WriteLoad {
     fn start(client: Client) -> WriteLoad {
         let pause_lock = Arc::new(Mutex::new(()));
-        let written = Arc::new(AtomicUsize::new(0));
+        let acknowledged_count = Arc::new(AtomicUsize::new(0));
         let longest_write = Arc::new(Mutex::new(Duration::ZERO));
         let stop = Arc::new(AtomicBool::new(false));
 
         let writer = {
             let pause_lock = pause_lock.clone();
-            let written = written.clone();
+            let acknowledged_count = acknowledged_count.clone();
             let longest_write = longest_write.clone();
             let stop = stop.clone();
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let _guard = pause_lock.lock().await;
-                    let key = format!("churn/{:08}", written.load(Ordering::Relaxed));
+                    let key = format!("churn/{:08}", acknowledged_count.load(Ordering::Relaxed));
                     let request = put_request(key, vec![7_u8; 200]);
 
                     let began = Instant::now();
@@ -208,7 +206,7 @@ impl WriteLoad {
                     let result = tokio::time::timeout(WRITE_TIMEOUT, writing).await;
                     result.expect("a write in time");
 
-                    written.fetch_add(1, Ordering::Relaxed);
+                    acknowledged_count.fetch_add(1, Ordering::Relaxed);
                     let mut longest_write = longest_write.lock().await;
                     *longest_write = longest_write.max(began.elapsed());
                 }
@@ -217,7 +215,7 @@ impl WriteLoad {
 
         WriteLoad {
             pause_lock,
-            written,
+            acknowledged_count,
             longest_write,
             stop,
             writer,
@@ -233,7 +231,7 @@ impl WriteLoad {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.await.unwrap();
 
-        let written = self.written.load(Ordering::Relaxed);
+        let written = self.acknowledged_count.load(Ordering::Relaxed);
         let request = RangeRequest {
             key: "churn/".into(),
             range_end: "churn0".into(),
@@ -255,48 +253,52 @@ fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_changes_under_load_lose_no_writes() {
-    let changes = env_or("QUORATE_CHURN", DEFAULT_CHANGES);
+    let changes = env_or("QUORATE_CHURN", DEFAULT_CHANGE_COUNT);
     let seed = env_or("QUORATE_CHURN_SEED", rand::random());
     println!("{changes} changes, QUORATE_CHURN_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let mut fixture = TestCluster::bootstrap().await;
     let load = WriteLoad::start(fixture.client.clone());
 
-    let mut gaps: BTreeMap<Change, Vec<Duration>> = BTreeMap::new();
+    let mut longest_writes_by_change: BTreeMap<Change, Vec<Duration>> = BTreeMap::new();
     let test_start = Instant::now();
     for n in 0..changes {
         let possible = fixture.possible_changes();
         let change = possible[rng.random_range(0..possible.len())];
-        // A join needs a stopped machine, and every other change a running one.
-        let candidates: Vec<usize> = (0..MACHINES)
-            .filter(|i| fixture.cluster.nodes[*i].is_started() != (change == Change::Join))
+        let needs_running_node = change != Change::Join;
+        let candidates: Vec<usize> = (0..MACHINE_COUNT)
+            .filter(|i| fixture.cluster.nodes[*i].is_started() == needs_running_node)
             .collect();
         let index = candidates[rng.random_range(0..candidates.len())];
 
         let change_start = Instant::now();
         fixture.apply_change(change, index).await;
         fixture.wait_until_settled().await;
-        let gap = load.take_longest_write().await;
+        let longest_write = load.take_longest_write().await;
         println!(
             "{n}: {change:?} {}: {} ms without a write, {} ms to rest",
             fixture.cluster.members[index].name,
-            gap.as_millis(),
+            longest_write.as_millis(),
             change_start.elapsed().as_millis()
         );
-        gaps.entry(change).or_default().push(gap);
+        longest_writes_by_change
+            .entry(change)
+            .or_default()
+            .push(longest_write);
 
+        // All nodes must have the same data.
         let _pause_guard = load.pause_lock.lock().await;
         let hashes = fixture.cluster.hashes().await;
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     }
 
-    for (change, mut gaps) in gaps {
-        gaps.sort();
-        let median = gaps[gaps.len() / 2];
-        let longest_write = gaps[gaps.len() - 1];
+    for (change, mut durations) in longest_writes_by_change {
+        durations.sort();
+        let median = durations[durations.len() / 2];
+        let longest_write = durations[durations.len() - 1];
         println!(
             "{change:?}: {} times, time without a write: median {median:?}, maximum {longest_write:?}",
-            gaps.len()
+            durations.len()
         );
     }
 

@@ -20,7 +20,7 @@ fn command_with_arg0(line: &str) -> Command {
 }
 
 /// Runs `quorate ARGS` in a directory. Returns its output, or its error messages if it failed.
-fn quorate_in(dir: &Path, args: &[&str]) -> Result<String, String> {
+fn run_quorate_in(dir: &Path, args: &[&str]) -> Result<String, String> {
     quorate()
         .args(args)
         .current_dir(dir)
@@ -108,23 +108,30 @@ async fn restore_prints_a_command_that_starts_the_node() {
     let endpoint = system.kv_address();
     let dir = tempfile::tempdir().unwrap();
 
-    quorate_in(
+    run_quorate_in(
         dir.path(),
         &["put", "greeting", "hello", "--endpoints", &endpoint],
     )
     .unwrap();
-    quorate_in(
+    run_quorate_in(
         dir.path(),
         &["snapshot", "save", "backup.db", "--endpoints", &endpoint],
     )
     .unwrap();
 
-    let data = "a directory";
-    let printed = quorate_in(
+    let data_dir_name = "a directory";
+    let printed = run_quorate_in(
         dir.path(),
-        &["snapshot", "restore", "backup.db", "--data-dir", data],
+        &[
+            "snapshot",
+            "restore",
+            "backup.db",
+            "--data-dir",
+            data_dir_name,
+        ],
     )
     .unwrap();
+    // The last paragraph of the output is the command that starts the node.
     let command = printed.split("\n\n").last().unwrap().trim();
     let mut node = Process::shell("restored", dir.path(), &format!("exec {command}"));
 
@@ -132,9 +139,8 @@ async fn restore_prints_a_command_that_starts_the_node() {
     let url = &command[command.find(flag).unwrap() + flag.len()..];
     let url = url.split_whitespace().next().unwrap();
     let greeting = eventually("the restored node serves", || {
-        // Panics if the node has exited.
         node.check();
-        let greeting = quorate_in(
+        let greeting = run_quorate_in(
             dir.path(),
             &["get", "greeting", "--print-value-only", "--endpoints", url],
         );
@@ -143,14 +149,14 @@ async fn restore_prints_a_command_that_starts_the_node() {
     .await;
     assert_eq!(greeting, "hello\n");
     assert!(
-        dir.path().join(data).join("wal").exists(),
+        dir.path().join(data_dir_name).join("wal").exists(),
         "the node uses the restored directory"
     );
 
     node.kill();
     // No file is accessible to other users.
-    for private in ["backup.db", data] {
-        assert_eq!(open_to_others(&dir.path().join(private)), [] as [&Path; 0]);
+    for name in ["backup.db", data_dir_name] {
+        assert_eq!(open_to_others(&dir.path().join(name)), [] as [&Path; 0]);
     }
 }
 
@@ -166,12 +172,12 @@ async fn defragmenting_through_the_balancer_reaches_every_member() {
     };
 
     let via_balancer =
-        quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
+        run_quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
     let mut lines: Vec<&str> = via_balancer.lines().collect();
     lines.sort_unstable();
     let sorted = lines.join("\n") + "\n";
     assert_eq!(sorted, expected_output(&members));
 
-    let via_member = quorate_in(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
+    let via_member = run_quorate_in(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
     assert_eq!(via_member, expected_output(&members[1..2]));
 }

@@ -30,19 +30,18 @@ const WITH_TOUR: bool = true;
 const WITHOUT_TOUR: bool = false;
 const WITH_SCRIPTS: bool = true;
 
-/// Size of the pictures.
-const SCREENSHOT_SIZE: (u32, u32) = (1280, 1060);
+const SCREENSHOT_WIDTH: u32 = 1280;
+const SCREENSHOT_HEIGHT: u32 = 1060;
 /// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With
 /// 1,000,000, the test takes minutes.
 const DEFAULT_KEY_COUNT: usize = 5_000;
-/// Operations per transaction.
 const KEYS_PER_TXN: usize = 128;
-/// Transactions at a time. One after the other, a million keys would take too long.
-const WRITERS: usize = 8;
+/// With a single writer, a million keys would take too long.
+const CONCURRENT_WRITERS: usize = 8;
 /// How often the page is drawn to measure how long that takes.
-const FRAMES: u32 = 100;
-/// A demo has fewer nodes, so this adds some to each report. It also keeps the function that the
-/// page calls every second to draw itself.
+const FRAME_COUNT: u32 = 100;
+/// Pads each cluster report that the page receives to seven nodes. It also saves the function that
+/// the page calls every second to draw itself, as `window.draw`.
 const FAKE_SEVEN_NODES: &str = "
     const [parse, repeat] = [JSON.parse, setInterval];
     JSON.parse = (text) => {
@@ -59,7 +58,7 @@ const FAKE_SEVEN_NODES: &str = "
         if (ms === 1000) window.draw = run;
         return repeat(run, ms);
     };";
-/// Draws the page with other figures each time, and returns whether it shows them.
+/// Draws the page `FRAMES` times with changing figures, and returns whether its text has changed.
 const DRAW_FRAMES: &str = "return new Promise((done) => setTimeout(() => {
         const shown = () => document.querySelector('.members').textContent;
         const before = shown();
@@ -85,8 +84,8 @@ const FAKE_RELEASED_LOCKS: &str = "
         return Promise.resolve(Response.json({ header: { revision: '1' } }));
     };";
 
-/// Counts how often the page asks who loads the store.
-const COUNT_USAGE: &str = "
+/// Counts how often the page requests the usage report, which names the busiest clients.
+const COUNT_USAGE_REQUESTS: &str = "
     const send = window.fetch;
     window.askedForUsage = 0;
     window.fetch = (path, options) => {
@@ -95,12 +94,12 @@ const COUNT_USAGE: &str = "
     };";
 
 /// The names in the tables of a page.
-const ROW_NAMES: &str =
+const ROW_NAMES_SCRIPT: &str =
     "return [...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.textContent)";
 /// The label or the text of the element with the focus.
-const FOCUSED_LABEL: &str =
+const FOCUSED_LABEL_SCRIPT: &str =
     "return document.activeElement.ariaLabel ?? document.activeElement.textContent";
-/// Keys, as the browser's protocol writes them.
+/// WebDriver's codes for keys of the keyboard.
 const ARROW_UP: &str = "\u{e013}";
 const ESCAPE: &str = "\u{e00c}";
 
@@ -112,18 +111,18 @@ struct ConsoleFixture {
 }
 
 impl ConsoleFixture {
-    /// With the tour, the load of the demo runs as well.
+    /// Starts a demo and opens its console. The tour also starts a background load.
     async fn open(with_tour: bool) -> ConsoleFixture {
-        ConsoleFixture::open_with(with_tour, &["--ephemeral", "--no-web-apps"]).await
+        ConsoleFixture::open_with_flags(with_tour, &["--ephemeral", "--no-web-apps"]).await
     }
 
-    async fn open_with(with_tour: bool, flags: &[&str]) -> ConsoleFixture {
+    async fn open_with_flags(with_tour: bool, flags: &[&str]) -> ConsoleFixture {
         let dir = tempfile::tempdir().unwrap();
         let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), flags);
         let line = demo.wait_for_line(&["see the cluster"]).await;
         demo.wait_for_line(&["Ctrl-C"]).await;
 
-        let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
+        let browser = Browser::open(SCREENSHOT_WIDTH, WITH_SCRIPTS).await;
         let address = line.split_whitespace().last().unwrap();
         // The fragment of the printed address starts the tour.
         let plain_address = address.split('#').next().unwrap();
@@ -144,10 +143,10 @@ impl ConsoleFixture {
     }
 
     fn client(&self) -> Client {
-        self.client_with(None)
+        self.client_with_credentials(None)
     }
 
-    fn client_with(&self, credentials: Option<Credentials>) -> Client {
+    fn client_with_credentials(&self, credentials: Option<Credentials>) -> Client {
         let mut config = Config::new([format!("127.0.0.1:{}", self.demo.base_port)]);
         // With a million keys, some requests have to wait for the disk.
         config.request_timeout = DEADLINE;
@@ -158,10 +157,11 @@ impl ConsoleFixture {
     /// Waits until the page shows a leader, and returns its name. On a busy machine, there can be
     /// an election at any time.
     async fn wait_for_leader(&self) -> String {
-        self.wait_for_new_leader("").await
+        let no_old_leader = "";
+        self.wait_for_new_leader(no_old_leader).await
     }
 
-    /// Waits until the page shows another leader than this one, and returns its name.
+    /// Waits until the page shows a leader other than `old`, and returns its name.
     async fn wait_for_new_leader(&self, old: &str) -> String {
         let script = "return document.querySelector('.member.leader h2')?.textContent ?? ''";
         eventually("another leader", || async {
@@ -173,7 +173,7 @@ impl ConsoleFixture {
         .await
     }
 
-    /// Lets the page note when it first shows another leader than this one.
+    /// Makes the page record the time at which it first shows a leader other than `old`.
     async fn start_leader_timer(&self, old: &str) {
         let script = "const note = () => {
                 const name = document.querySelector('.member.leader h2')?.textContent;
@@ -191,13 +191,13 @@ impl ConsoleFixture {
             const elected = times.findLast((time) => time >= window.timedFrom);
             return elected ? window.shownAt - elected : null";
         eventually("the election in the timeline", || async {
-            let after = self.browser.run(script).await;
-            after.as_f64().ok_or_else(|| "there is none".to_owned())
+            let delay_ms = self.browser.run(script).await;
+            delay_ms.as_f64().ok_or_else(|| "there is none".to_owned())
         })
         .await
     }
 
-    /// Waits until a script returns this.
+    /// Waits until `script` returns `expected`.
     async fn wait_for_value(&self, script: &str, expected: Value) {
         eventually("the page", || async {
             match self.browser.run(script).await {
@@ -209,10 +209,7 @@ impl ConsoleFixture {
     }
 
     async fn search(&self, text: &str) {
-        let typed = json!({ "text": text });
-        self.browser
-            .act("//input[@type='search']", "value", typed)
-            .await;
+        type_into(&self.browser, "//input[@type='search']", text).await;
     }
 
     async fn log_in(&self, name: &str, password: &str) {
@@ -225,22 +222,32 @@ impl ConsoleFixture {
     }
 }
 
+/// Waits for the element with this XPath, and clicks it.
+async fn click(browser: &Browser, xpath: &str) {
+    browser.act(xpath, "click", json!({})).await;
+}
+
+/// Waits for the element with this XPath, and types a text into it.
+pub(crate) async fn type_into(browser: &Browser, xpath: &str, text: &str) {
+    browser.act(xpath, "value", json!({ "text": text })).await;
+}
+
 async fn log_in(browser: &Browser, name: &str, password: &str) {
     for (field, text) in [("name", name), ("password", password)] {
         let path = format!("//dialog//input[@name='{field}']");
-        browser.act(&path, "value", json!({ "text": text })).await;
+        type_into(browser, &path, text).await;
     }
     let button = "//dialog//button[.='Log in']";
-    browser.act(button, "click", json!({})).await;
+    click(browser, button).await;
 }
 
-/// Saves pictures in light and dark mode, if somebody wants them.
+/// Saves pictures in light and dark mode, if `QUORATE_SCREENSHOTS` is set.
 async fn save_screenshot(browser: &Browser, name: &str) {
     let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) else {
         return;
     };
 
-    browser.resize(SCREENSHOT_SIZE.0, SCREENSHOT_SIZE.1).await;
+    browser.resize(SCREENSHOT_WIDTH, SCREENSHOT_HEIGHT).await;
     for (mode, is_dark) in [("light", false), ("dark", true)] {
         browser.set_dark_mode(is_dark).await;
         browser
@@ -249,7 +256,7 @@ async fn save_screenshot(browser: &Browser, name: &str) {
     }
 }
 
-/// Somebody kills the leader with a click, follows the tour, and cuts a node off.
+/// A user kills the leader with a click, follows the tour, and cuts a node off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_and_a_partition_can_be_watched() {
     if !quorate_browser::exists() {
@@ -312,7 +319,7 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
     console.wait_for_new_leader(&isolated).await;
     // Node N of the demo serves clients on the base port plus 10 × N.
     let number: u16 = isolated.trim_start_matches('n').parse().unwrap();
-    let isolated_browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
+    let isolated_browser = Browser::open(SCREENSHOT_WIDTH, WITH_SCRIPTS).await;
     isolated_browser
         .go(&format!(
             "http://127.0.0.1:{}/",
@@ -323,13 +330,13 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
         .wait_for_text("No leader: 1 of 3 voters responds, but 2 are needed")
         .await;
 
-    // Only the read that may be outdated gets a response from it.
+    // The isolated node responds only to the serializable read, and returns the old value.
     browser.press("Compare reads").await;
     browser.wait_for_text(&format!("{isolated}no answer")).await;
-    let row = format!(
+    let row_script = format!(
         "return [...document.querySelectorAll('.lesson tr')].find((row) => row.textContent.startsWith('{isolated}')).textContent"
     );
-    let row = browser.run(&row).await;
+    let row = browser.run(&row_script).await;
     assert!(row.as_str().unwrap().ends_with(" old"), "{row}");
 
     browser.press(&format!("Reconnect: {isolated}")).await;
@@ -346,7 +353,7 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
 async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
     let browser = &console.browser;
 
-    // Without a majority, nobody knows whether a value is current.
+    // Without a majority, the page cannot tell whether a value is current.
     for name in ["n1", "n2"] {
         browser.press(&format!("Kill: {name}")).await;
     }
@@ -404,25 +411,28 @@ async fn console_fails_over_from_a_hung_node() {
     let browser = &console.browser;
     let serving_node_script =
         "return document.querySelector('.state').textContent.match(/as seen by (n.)/)[1]";
-    let first = browser.run(serving_node_script).await;
+    let first_node = browser.run(serving_node_script).await;
 
     browser
-        .press(&format!("Pause: {}", first.as_str().unwrap()))
+        .press(&format!("Pause: {}", first_node.as_str().unwrap()))
         .await;
-    let paused = std::time::Instant::now();
+    let paused_at = std::time::Instant::now();
 
     eventually("a report from another node", || async {
         match browser.run(serving_node_script).await {
-            node if node == first => Err(format!("the page still shows the report of {node}")),
+            node if node == first_node => Err(format!("the page still shows the report of {node}")),
             _ => Ok(()),
         }
     })
     .await;
-    println!("the page found another node after {:?}", paused.elapsed());
+    println!(
+        "the page found another node after {:?}",
+        paused_at.elapsed()
+    );
     console.stop().await;
 }
 
-/// Somebody takes the whole tour in a small window. The buttons that a step needs are beside its
+/// A user takes the whole tour in a small window. The buttons that a step needs are beside its
 /// text.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tour_needs_no_scrolling_and_stays_finished() {
@@ -459,9 +469,9 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
 
     browser.press("Start n1").await;
     browser.press("Start n2").await;
-    // Whichever leads now. The buttons on the cards do not contain a name.
+    // This selects the tour's button, which names the current leader. Those on the cards do not.
     let cut_off = "//button[starts-with(., 'Cut off n')]";
-    browser.act(cut_off, "click", json!({})).await;
+    click(browser, cut_off).await;
     browser
         .wait_for_text("is the new leader. Press Compare reads")
         .await;
@@ -471,10 +481,10 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
 
     // The text still explains what the nodes answered.
     let reconnect = "//button[starts-with(., 'Reconnect n')]";
-    browser.act(reconnect, "click", json!({})).await;
+    click(browser, reconnect).await;
     browser.wait_for_text("can lose 1 node").await;
-    let is_shown = "return document.querySelector('.lesson table') !== null";
-    assert_eq!(browser.run(is_shown).await, json!(true));
+    let is_shown_script = "return document.querySelector('.lesson table') !== null";
+    assert_eq!(browser.run(is_shown_script).await, json!(true));
     assert_eq!(browser.run("return scrollY").await, json!(0));
 
     browser.press("Finish").await;
@@ -488,8 +498,8 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
         .run("document.querySelector('.picture a').focus()")
         .await;
     browser.type_keys(quorate_browser::ENTER).await;
-    let is_card = "return document.activeElement.matches('.member')";
-    assert_eq!(browser.run(is_card).await, json!(true));
+    let is_card_script = "return document.activeElement.matches('.member')";
+    assert_eq!(browser.run(is_card_script).await, json!(true));
 
     browser.press("Add a node").await;
     browser
@@ -510,7 +520,7 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     browser.add_init_script(FAKE_SEVEN_NODES).await;
-    // Another page, so that the console is loaded again.
+    // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
     eventually("a report of seven nodes", || async {
@@ -523,30 +533,31 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
 
     let before_ms = browser.script_ms().await;
     let is_drawn = browser
-        .run(&DRAW_FRAMES.replace("FRAMES", &FRAMES.to_string()))
+        .run(&DRAW_FRAMES.replace("FRAMES", &FRAME_COUNT.to_string()))
         .await;
-    let frame_ms = (browser.script_ms().await - before_ms) / f64::from(FRAMES);
+    let frame_ms = (browser.script_ms().await - before_ms) / f64::from(FRAME_COUNT);
     println!("drawing seven nodes takes {frame_ms:.2} ms");
     assert_eq!(is_drawn, json!(true), "the page shows old figures");
 
     // No figures were measured for 16 s, so the SVG path of the chart must have two closed parts,
     // each from `M` to `Z`.
-    let outline =
+    let outline_script =
         "const history = [[0, 1], [2000, 2], [18000, 1], [20000, 0]].map(([at, writes]) => ({ at, writes }));
         return import('./charts.js').then(({ outline }) => outline(history, 'writes', { top: 2, minutes: 2, now: 20000 }))";
     let expected =
         "M250.0 70L250.0 35.0L255.0 0.0L255.0 70ZM295.0 70L295.0 35.0L300.0 70.0L300.0 70Z";
-    assert_eq!(browser.run(outline).await, json!(expected));
+    assert_eq!(browser.run(outline_script).await, json!(expected));
     console.stop().await;
 }
 
-/// Writes `count` keys below `many/`, each in a folder of its own.
-async fn write_folders(client: &Client, count: usize) {
+/// Writes `count` keys like `many/0000042/x`, so that each is in its own folder.
+async fn write_keys_in_folders(client: &Client, count: usize) {
     let mut writers = JoinSet::new();
-    for writer in 0..WRITERS {
+    for writer in 0..CONCURRENT_WRITERS {
         let client = client.clone();
         writers.spawn(async move {
-            for first in (writer * KEYS_PER_TXN..count).step_by(WRITERS * KEYS_PER_TXN) {
+            // The writers take turns with the batches of keys.
+            for first in (writer * KEYS_PER_TXN..count).step_by(CONCURRENT_WRITERS * KEYS_PER_TXN) {
                 let keys = first..(first + KEYS_PER_TXN).min(count);
                 let txn = TxnRequest {
                     success: keys
@@ -566,7 +577,7 @@ async fn write_folders(client: &Client, count: usize) {
     writers.join_all().await;
 }
 
-/// Keys and values are text, whatever they contain, and a large folder is listed in parts.
+/// Markup in keys and values is shown as text, and a large folder is listed in parts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_can_be_browsed_and_changed() {
     if !quorate_browser::exists() {
@@ -591,7 +602,7 @@ async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
     }
     let count = std::env::var("QUORATE_CONSOLE_KEYS")
         .map_or(DEFAULT_KEY_COUNT, |count| count.parse().unwrap());
-    write_folders(client, count).await;
+    write_keys_in_folders(client, count).await;
 
     browser.go(&console.url("keys")).await;
     browser.press("markup/").await;
@@ -646,16 +657,14 @@ async fn check_key_editing(browser: &Browser, client: &Client) {
     browser.press("Edit").await;
     browser.press("Allow changes").await;
     browser.act("//dialog//textarea", "clear", json!({})).await;
-    browser
-        .act("//dialog//textarea", "value", json!({"text": "goodbye"}))
-        .await;
+    type_into(browser, "//dialog//textarea", "goodbye").await;
     browser.press("Write").await;
     browser.wait_for_text("written 2 times").await;
     browser.wait_for_text("old: hello").await;
     browser.wait_for_text("new: goodbye").await;
     save_screenshot(browser, "keys").await;
 
-    // Somebody else writes the key while it is being edited.
+    // Another client writes the key while it is being edited.
     browser.press("Edit").await;
     put(client, "greeting", "again").await.unwrap();
     browser.press("Write").await;
@@ -667,31 +676,25 @@ async fn check_key_editing(browser: &Browser, client: &Client) {
     browser.press("Write").await;
     browser.wait_for_text("written 4 times").await;
 
-    // Only keys that begin with the typed text are followed.
-    browser
-        .act("//input[@type='search']", "value", json!({"text": "gree"}))
-        .await;
-    browser
-        .act("//label[normalize-space()='Live']", "click", json!({}))
-        .await;
+    // The live view shows only changes to keys that begin with the search text.
+    type_into(browser, "//input[@type='search']", "gree").await;
+    click(browser, "//label[normalize-space()='Live']").await;
     browser
         .wait_for_text("Waiting for changes to keys that begin with gree")
         .await;
 
-    // The page does not say when the node has begun to watch.
-    let is_listed = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.changes').textContent)";
+    // The page does not say when its watch has begun, so the write is repeated.
+    let is_listed_script = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.changes').textContent)";
     eventually("the change", || async {
         put(client, "greeting", "once more").await.unwrap();
-        if browser.run(is_listed).await == json!(true) {
+        if browser.run(is_listed_script).await == json!(true) {
             Ok(())
         } else {
             Err("the page does not show it".to_owned())
         }
     })
     .await;
-    browser
-        .act("//label[normalize-space()='Live']", "click", json!({}))
-        .await;
+    click(browser, "//label[normalize-space()='Live']").await;
 }
 
 async fn check_key_history(console: &ConsoleFixture, client: &Client) {
@@ -720,13 +723,7 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
 
     browser.go(&console.url("keys/")).await;
     browser.press("Deleted keys").await;
-    browser
-        .act(
-            "//summary[starts-with(., 'jobs/ 3 deleted keys')]",
-            "click",
-            json!({}),
-        )
-        .await;
+    click(browser, "//summary[starts-with(., 'jobs/ 3 deleted keys')]").await;
     browser
         .wait_for_element(
             "//summary/following::button[starts-with(normalize-space(), '2 deleted at revision')]",
@@ -734,9 +731,9 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
         .await;
 
     let deleted = "//section//button[starts-with(normalize-space(), 'color deleted')]";
-    browser.act(deleted, "click", json!({})).await;
+    click(browser, deleted).await;
     browser.wait_for_text("No earlier revisions.").await;
-    let history = "return [...document.querySelectorAll('.revisions li')].map((item) => \
+    let history_script = "return [...document.querySelectorAll('.revisions li')].map((item) => \
         [item.querySelector('h3 span').textContent, item.querySelector('.diff')?.textContent])";
     eventually("the whole history", || async {
         let expected = [
@@ -745,7 +742,7 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
             ["deleted", "old: <b>red</b>\n"],
             ["created", "new: <b>red</b>\n"],
         ];
-        match browser.run(history).await {
+        match browser.run(history_script).await {
             shown if shown == json!(expected) => Ok(()),
             shown => Err(shown.to_string()),
         }
@@ -753,9 +750,9 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
     .await;
 
     // The history lasts until it is compacted, which the page reports.
-    let written = put(client, "color", "blue").await.unwrap();
+    let written_revision = put(client, "color", "blue").await.unwrap();
     let request = CompactionRequest {
-        revision: written,
+        revision: written_revision,
         physical: true,
     };
     client.compact(request).await.unwrap();
@@ -764,7 +761,7 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
     browser.wait_for_text("new: blue").await;
     browser.wait_for_text("have been compacted").await;
     assert_eq!(
-        browser.run(history).await,
+        browser.run(history_script).await,
         json!([["created", "new: blue\n"]])
     );
 }
@@ -779,14 +776,14 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     let client = console.client();
-    write_folders(&client, 300).await;
+    write_keys_in_folders(&client, 300).await;
     let delete_all = DeleteRangeRequest {
         key: "many/".into(),
         range_end: "many0".into(),
         ..DeleteRangeRequest::default()
     };
     let deleted = client.delete_range(delete_all).await.unwrap();
-    let before = deleted.header.unwrap().revision - 1;
+    let revision_before_deletion = deleted.header.unwrap().revision - 1;
 
     browser.go(&console.url("keys")).await;
     browser.press("Deleted keys").await;
@@ -794,18 +791,18 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser.press("Allow changes").await;
     browser.wait_for_text("This restores 300 keys.").await;
     browser.wait_for_text("200 more are not shown.").await;
-    let command = format!(" revert many/ --prefix --to {before}");
+    let command = format!(" revert many/ --prefix --to {revision_before_deletion}");
     browser.wait_for_text(&command).await;
-    let confirm = "//dialog//button[.='Restore']";
-    browser.act(confirm, "click", json!({})).await;
+    let confirm_button = "//dialog//button[.='Restore']";
+    click(browser, confirm_button).await;
     browser.wait_for_element("//a[.='many/']").await;
 
     put(&client, "many/0000299/x", "2").await.unwrap();
     browser.go(&console.url("keys/many/0000299/x")).await;
-    let newest = "//ol[@class='revisions']//button[.='Restore']";
-    browser.act(newest, "click", json!({})).await;
+    let restore_button = "//ol[@class='revisions']//button[.='Restore']";
+    click(browser, restore_button).await;
     browser.wait_for_text("This changes 1 key.").await;
-    browser.act(confirm, "click", json!({})).await;
+    click(browser, confirm_button).await;
     browser
         .wait_for_element("//div[@class='viewer']/pre[.='1']")
         .await;
@@ -845,11 +842,11 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
 
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
-    write_folders(&console.client(), 10_000).await;
-    // A name is text, whatever it contains.
+    write_keys_in_folders(&console.client(), 10_000).await;
+    // Markup in a user name must be shown as text.
     let name = "<i>ada";
     enable_auth(&console.client(), &["root", name], &[]).await;
-    let ada = console.client_with(Some(Credentials::new(name, Some("secret"))));
+    let ada = console.client_with_credentials(Some(Credentials::new(name, Some("secret"))));
 
     let delete_all = DeleteRangeRequest {
         key: "many/".into(),
@@ -864,7 +861,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         .unwrap()
         .revision;
 
-    // Another page, so that the console is loaded again.
+    // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
     browser.go(&console.url("keys")).await;
     console.log_in("root", "secret").await;
@@ -872,7 +869,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
     browser.press("History of many/").await;
     browser.wait_for_element("//h2[.='History of many/']").await;
 
-    let newest = "//ol[@class='revisions']/li[1]";
+    let newest_revision = "//ol[@class='revisions']/li[1]";
     for text in [
         "deleted 10,000 keys",
         "<i>ada from 127.0.0.1",
@@ -880,41 +877,38 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         "and 9,997 more",
     ] {
         browser
-            .wait_for_element(&format!("{newest}[contains(., '{text}')]"))
+            .wait_for_element(&format!("{newest_revision}[contains(., '{text}')]"))
             .await;
     }
 
-    let age = "return Date.now() - Date.parse(document.querySelector('.revisions time').dateTime)";
-    let age_ms = browser.run(age).await.as_f64().unwrap();
+    let age_script =
+        "return Date.now() - Date.parse(document.querySelector('.revisions time').dateTime)";
+    let age_ms = browser.run(age_script).await.as_f64().unwrap();
     assert!(age_ms.abs() < 600_000.0, "deleted {age_ms} ms ago");
 
-    browser
-        .act(&format!("{newest}//button[.='Undo']"), "click", json!({}))
-        .await;
+    click(browser, &format!("{newest_revision}//button[.='Undo']")).await;
     browser.press("Allow changes").await;
     browser.wait_for_text("This restores 10,000 keys.").await;
     browser.wait_for_text(&format!(" undo {revision}")).await;
-    browser
-        .act("//dialog//button[.='Undo']", "click", json!({}))
-        .await;
+    click(browser, "//dialog//button[.='Undo']").await;
     browser.wait_for_element("//a[.='many/']").await;
     browser
         .wait_for_element(&format!(
-            "{newest}[contains(., 'created 10,000 keys')]//strong[.='root']"
+            "{newest_revision}[contains(., 'created 10,000 keys')]//strong[.='root']"
         ))
         .await;
 
-    // The history of a key names them, too.
+    // The history of a single key shows the authors too.
     browser.press("0000000/x").await;
-    let authors = "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
+    let authors_script = "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
     console
-        .wait_for_value(authors, json!(["root", name, "anonymous"]))
+        .wait_for_value(authors_script, json!(["root", name, "anonymous"]))
         .await;
     console.stop().await;
 }
 
-/// Administrators see who loads the store. For others the page does not ask, because each refusal
-/// is a line in the audit log.
+/// Administrators see which clients cause the most load. For other users the page does not request
+/// that report, because each refusal would add a line to the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_administrators_see_who_loads_the_store() {
     if !quorate_browser::exists() {
@@ -923,12 +917,12 @@ async fn only_administrators_see_who_loads_the_store() {
 
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
-    write_folders(&console.client(), 300).await;
+    write_keys_in_folders(&console.client(), 300).await;
     enable_auth(&console.client(), &["root", "ada"], &["bob"]).await;
-    let ada = console.client_with(Some(Credentials::new("ada", Some("secret"))));
+    let ada = console.client_with_credentials(Some(Credentials::new("ada", Some("secret"))));
 
-    browser.add_init_script(COUNT_USAGE).await;
-    // Another page, so that the console is loaded again.
+    browser.add_init_script(COUNT_USAGE_REQUESTS).await;
+    // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
     console.log_in("root", "secret").await;
@@ -938,12 +932,12 @@ async fn only_administrators_see_who_loads_the_store() {
         )
         .await;
 
-    let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
+    let is_listed_script = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
         document.querySelector(`[aria-label='Top ${list}']`).innerText.includes(name))";
-    // The lists are about the last second.
+    // The lists cover only the last second, so the write is repeated.
     eventually("the writer", || async {
         put(&ada, "busy/key", "").await.unwrap();
-        if browser.run(is_listed).await == json!(true) {
+        if browser.run(is_listed_script).await == json!(true) {
             Ok(())
         } else {
             Err("the page does not show it".to_owned())
@@ -961,7 +955,7 @@ async fn only_administrators_see_who_loads_the_store() {
     console.stop().await;
 }
 
-/// Tables show a part of what there is, the search finds the rest, and menus need no pointer.
+/// Tables show a limited number of rows, the search finds the rest, and menus work by keyboard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_have_a_search_and_menus() {
     if !quorate_browser::exists() {
@@ -979,22 +973,24 @@ async fn tables_have_a_search_and_menus() {
     browser.go(&console.url("users")).await;
     browser.wait_for_text("20 more are not shown").await;
     console.search("M-119").await;
-    console.wait_for_value(ROW_NAMES, json!(["team-119"])).await;
+    console
+        .wait_for_value(ROW_NAMES_SCRIPT, json!(["team-119"]))
+        .await;
 
     browser.tab_to("Actions for role team-119").await;
     browser.type_keys(quorate_browser::ENTER).await;
     console
-        .wait_for_value(FOCUSED_LABEL, json!("Add a permission"))
+        .wait_for_value(FOCUSED_LABEL_SCRIPT, json!("Add a permission"))
         .await;
     browser.type_keys(ESCAPE).await;
     console
-        .wait_for_value(FOCUSED_LABEL, json!("Actions for role team-119"))
+        .wait_for_value(FOCUSED_LABEL_SCRIPT, json!("Actions for role team-119"))
         .await;
 
     browser.type_keys(quorate_browser::ENTER).await;
     browser.type_keys(ARROW_UP).await;
     console
-        .wait_for_value(FOCUSED_LABEL, json!("Delete the role"))
+        .wait_for_value(FOCUSED_LABEL_SCRIPT, json!("Delete the role"))
         .await;
     browser.type_keys(quorate_browser::ENTER).await;
     browser.press("Allow changes").await;
@@ -1005,7 +1001,9 @@ async fn tables_have_a_search_and_menus() {
     browser.go(&console.url("members")).await;
     browser.wait_for_text("follower").await;
     console.search("n2").await;
-    console.wait_for_value(ROW_NAMES, json!(["n2"])).await;
+    console
+        .wait_for_value(ROW_NAMES_SCRIPT, json!(["n2"]))
+        .await;
     console.stop().await;
 }
 
@@ -1019,7 +1017,7 @@ async fn buttons_and_problems_come_with_commands() {
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     let client = console.client();
-    // The second one has no name, like all clients that wait for a lock.
+    // The first key holds the lock `jobs`. The second has no value, like those of all waiters.
     for name in ["worker-7", ""] {
         let ttl_s = 600;
         let any_id = 0;
@@ -1057,9 +1055,7 @@ async fn buttons_and_problems_come_with_commands() {
         browser
             .wait_for_element(&format!("//nav/a[@aria-current][@data-path='{page}']"))
             .await;
-        browser
-            .act("//button[@aria-haspopup]", "click", json!({}))
-            .await;
+        click(browser, "//button[@aria-haspopup]").await;
         browser.press(entry).await;
         browser.wait_for_text(command).await;
         assert_eq!(browser.run(overflow_script).await, json!([]), "{page}");
@@ -1079,7 +1075,7 @@ async fn buttons_and_problems_come_with_commands() {
     browser.wait_for_text("jobs (lock or election)").await;
 
     browser.run(FAKE_RELEASED_LOCKS).await;
-    // The second time, the page has drawn the result of the first one.
+    // By its second request, the page has drawn the result of the first.
     eventually("an empty queue", || async {
         match browser.run("return window.released").await {
             count if count.as_u64() >= Some(2) => Ok(()),
@@ -1087,10 +1083,10 @@ async fn buttons_and_problems_come_with_commands() {
         }
     })
     .await;
-    let has_empty_notice =
+    let has_empty_notice_script =
         "return [...document.querySelectorAll('.empty')].some((card) => card.checkVisibility())";
     assert_eq!(
-        browser.run(has_empty_notice).await,
+        browser.run(has_empty_notice_script).await,
         json!(false),
         "a lease is said to hold a lock, but nobody to hold one"
     );
@@ -1106,7 +1102,7 @@ async fn check_member_roles(console: &ConsoleFixture) {
     // The table has separate columns for whether a member votes and whether it leads. The last
     // column, "Planned change", is hidden while no change is planned.
     browser.go(&console.url("members")).await;
-    let rows = "return [...document.querySelectorAll('tbody tr')].map(({ children }) => \
+    let rows_script = "return [...document.querySelectorAll('tbody tr')].map(({ children }) => \
         [children[1].textContent, children[2].textContent, children[7]?.hidden]).sort()";
     let expected = json!([
         ["voter", "follower", true],
@@ -1114,7 +1110,7 @@ async fn check_member_roles(console: &ConsoleFixture) {
         ["voter", "leader", true]
     ]);
     eventually("the members", || async {
-        match browser.run(rows).await {
+        match browser.run(rows_script).await {
             shown if shown == expected => Ok(()),
             shown => Err(shown.to_string()),
         }
@@ -1136,8 +1132,8 @@ async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
     browser
         .wait_for_text("differs from that of the other members")
         .await;
-    let commands = "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
-    let commands = browser.run(commands).await;
+    let commands_script = "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
+    let commands = browser.run(commands_script).await;
     assert!(
         commands.as_str().unwrap().contains(" alarm disarm"),
         "{commands}"
@@ -1146,9 +1142,9 @@ async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
     browser.press("Disarm all alarms").await;
     browser.press("Allow changes").await;
     browser.press("Disarm").await;
-    let problems = "return document.querySelectorAll('.problems li').length";
+    let problem_count_script = "return document.querySelectorAll('.problems li').length";
     eventually("the end of the alarm", || async {
-        match browser.run(problems).await {
+        match browser.run(problem_count_script).await {
             count if count == json!(0) => Ok(()),
             count => Err(format!("{count} problems")),
         }
@@ -1166,7 +1162,7 @@ async fn console_requires_login_when_auth_is_enabled() {
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     enable_auth(&console.client(), &["root"], &[]).await;
-    // Another page, so that the console is loaded again.
+    // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
 
@@ -1198,7 +1194,7 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     enable_auth(&Client::new(config).unwrap(), &["root"], &[]).await;
     cluster.nodes[1].kill();
 
-    let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
+    let browser = Browser::open(SCREENSHOT_WIDTH, WITH_SCRIPTS).await;
     browser.go(&format!("{url}/console/")).await;
     log_in(&browser, "root", "secret").await;
     browser.wait_for_text("quorate recover --help").await;

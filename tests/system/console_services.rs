@@ -13,13 +13,17 @@ use quorate_browser::Browser;
 use quorate_harness::{Process, eventually, put_request, single_node};
 use serde_json::{Value, json};
 
+use crate::console::type_into;
+
+const LEASE_TTL_S: i64 = 3600;
 const NO_LEASE: i64 = 0;
 /// Lets the node choose the ID of a new lease.
 const ANY_LEASE_ID: i64 = 0;
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
-/// Each service with its paths and instances. The time of a lease is left out, because it passes.
-const SERVICE_ROWS: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
+/// Returns each service with its paths and instances. The remaining minutes of a lease keep
+/// changing, so they are replaced with `N`.
+const SERVICE_ROWS_SCRIPT: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
     return [...document.querySelectorAll('.services tbody tr')].map((row) => [
         row.querySelector('.service').textContent,
         texts(row, '.paths li'),
@@ -50,8 +54,9 @@ impl ServicesPage {
         .await;
 
         let url = format!("{address}/console/#/services");
+        let window_width = 1280;
         let has_scripts = true;
-        let browser = Browser::open(1280, has_scripts).await;
+        let browser = Browser::open(window_width, has_scripts).await;
         browser.go(&url).await;
         ServicesPage {
             browser,
@@ -82,10 +87,7 @@ impl ServicesPage {
     }
 
     async fn search(&self, text: &str) {
-        let typed = json!({ "text": text });
-        self.browser
-            .act("//input[@type='search']", "value", typed)
-            .await;
+        type_into(&self.browser, "//input[@type='search']", text).await;
     }
 }
 
@@ -99,12 +101,13 @@ fn announcement_request(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> Pu
 async fn check_instance_updates(page: &ServicesPage) {
     let lease = page
         .client
-        .lease_grant(3600, ANY_LEASE_ID)
+        .lease_grant(LEASE_TTL_S, ANY_LEASE_ID)
         .await
         .unwrap()
         .id;
-    let named = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
-    page.put("web/a", named, lease).await;
+    let named_instance = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
+    page.put("web/a", named_instance, lease).await;
+    // A file as Windows tools save it: UTF-16 with a byte order mark, and CRLF.
     let saved_by_windows =
         "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
     let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
@@ -113,17 +116,21 @@ async fn check_instance_updates(page: &ServicesPage) {
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
 
-    let without_lease = "web-2 | b:2 | http | default | none, never expires | unknown";
-    let search =
+    let instance_without_lease = "web-2 | b:2 | http | default | none, never expires | unknown";
+    let search_instance =
         "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left | unknown";
-    let web = [
-        without_lease,
+    let web_instances = [
+        instance_without_lease,
         "web-10 | http://a:1 | http | /up | N min of 60 min left | unknown",
     ];
     let paths = ["/", "/admin reserved"];
-    let expected = json!([["search", [], [search]], ["web", paths, web]]);
-    page.wait_for_value(SERVICE_ROWS, expected).await;
+    let expected = json!([
+        ["search", [], [search_instance]],
+        ["web", paths, web_instances]
+    ]);
+    page.wait_for_value(SERVICE_ROWS_SCRIPT, expected).await;
 
+    // Instances and reservations link to their keys.
     page.browser.press("web-10").await;
     page.browser
         .wait_for_element("//h2[.='services/web/a']")
@@ -135,10 +142,14 @@ async fn check_instance_updates(page: &ServicesPage) {
         .await;
     page.browser.press("Services").await;
 
+    // The page follows revocations, updates and deletions.
     page.browser.wait_for_text("web-10").await;
     page.client.lease_revoke(lease).await.unwrap();
-    page.wait_for_value(SERVICE_ROWS, json!([["web", paths, [without_lease]]]))
-        .await;
+    page.wait_for_value(
+        SERVICE_ROWS_SCRIPT,
+        json!([["web", paths, [instance_without_lease]]]),
+    )
+    .await;
 
     page.put("web/b", r#"{"address": "c:3"}"#, NO_LEASE).await;
     page.browser.wait_for_text("c:3").await;
@@ -147,11 +158,15 @@ async fn check_instance_updates(page: &ServicesPage) {
         ..DeleteRangeRequest::default()
     };
     page.client.delete_range(delete_last).await.unwrap();
-    page.wait_for_value(SERVICE_ROWS, json!([["web", ["/admin reserved"], []]]))
-        .await;
+    page.wait_for_value(
+        SERVICE_ROWS_SCRIPT,
+        json!([["web", ["/admin reserved"], []]]),
+    )
+    .await;
 }
 
 async fn check_invalid_announcements(page: &ServicesPage) {
+    // Each case is a key below `services/`, its value, and a part of the reason that is shown.
     let cases = [
         (
             "a b/1",
@@ -201,8 +216,9 @@ async fn check_invalid_announcements(page: &ServicesPage) {
     }
     page.browser.wait_for_text(&format!("{MARKUP}WWW")).await;
 
-    let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
-    page.put("odd/2", unusable, NO_LEASE).await;
+    let with_ignored_fields =
+        r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
+    page.put("odd/2", with_ignored_fields, NO_LEASE).await;
     page.browser
         .wait_for_text("The field protocol has no effect")
         .await;
@@ -271,8 +287,8 @@ async fn enable_auth_with_restricted_user(client: &Client) {
     client.auth_enable().await.unwrap();
 }
 
-/// The search leads to a service behind thousands of other keys, and to the only one that a user
-/// may read.
+/// The search finds a service beyond the 2,000 keys that the page loads, also for a user who may
+/// read only that service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     if !quorate_browser::exists() {
@@ -289,11 +305,15 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
             let request = Some(Op::RequestPut(announcement_request(&name, value, NO_LEASE)));
             instances.push(RequestOp { request });
         }
-        page.client.change_if(vec![], instances).await.unwrap();
+        let no_conditions = vec![];
+        page.client
+            .change_if(no_conditions, instances)
+            .await
+            .unwrap();
     }
     let lease = page
         .client
-        .lease_grant(3600, ANY_LEASE_ID)
+        .lease_grant(LEASE_TTL_S, ANY_LEASE_ID)
         .await
         .unwrap()
         .id;
@@ -308,7 +328,7 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         ["a:1 | a:1 | http | default | N min of 60 min left | unknown"]
     ]]);
     page.search("we").await;
-    page.wait_for_value(SERVICE_ROWS, web.clone()).await;
+    page.wait_for_value(SERVICE_ROWS_SCRIPT, web.clone()).await;
 
     enable_auth_with_restricted_user(&page.client).await;
     // Leave the console first, so that it is loaded again and asks for a login.
@@ -316,21 +336,21 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     browser.go(&page.url).await;
     for (field, text) in [("name", "ann"), ("password", "secret")] {
         let path = format!("//dialog//input[@name='{field}']");
-        browser.act(&path, "value", json!({ "text": text })).await;
+        type_into(browser, &path, text).await;
     }
     browser.type_keys(quorate_browser::ENTER).await;
 
     browser
         .wait_for_text("You may not read all of services/")
         .await;
-    page.wait_for_value(SERVICE_ROWS, web.clone()).await;
-    let is_empty = "return document.querySelector('.empty').checkVisibility()";
+    page.wait_for_value(SERVICE_ROWS_SCRIPT, web.clone()).await;
+    let is_empty_script = "return document.querySelector('.empty').checkVisibility()";
     assert_eq!(
-        browser.run(is_empty).await,
+        browser.run(is_empty_script).await,
         false,
         "it claims that there are none"
     );
 
     page.search("web/").await;
-    page.wait_for_value(SERVICE_ROWS, web).await;
+    page.wait_for_value(SERVICE_ROWS_SCRIPT, web).await;
 }

@@ -83,12 +83,13 @@ impl ComposeVersion {
 
     /// The command for this version of Compose, if it is installed.
     fn installed_command(self) -> Option<Vec<String>> {
-        let fetched = format!("{ROOT}/target/compose/bin/docker-compose");
-        let fetched_2 = format!("{ROOT}/target/compose-2/bin/docker-compose");
+        // `target` may contain downloaded copies of Compose, besides those of the system.
+        let downloaded = format!("{ROOT}/target/compose/bin/docker-compose");
+        let downloaded_version_2 = format!("{ROOT}/target/compose-2/bin/docker-compose");
         let commands: [&[&str]; 4] = [
             &["docker", "compose"],
-            &[&fetched],
-            &[&fetched_2],
+            &[&downloaded],
+            &[&downloaded_version_2],
             &["docker-compose"],
         ];
 
@@ -340,7 +341,7 @@ impl ComposeProject {
         .await;
     }
 
-    /// Waits until Compose has told where the form and the console are.
+    /// Waits until the service `console` has logged the addresses of the form and the console.
     async fn wait_for_printed_addresses(&self) {
         let form = format!("Register a name: http://127.0.0.1:{}/\n", self.http_port);
         let console = format!(
@@ -500,7 +501,8 @@ fn base_images_command() -> Command {
 }
 
 /// Builds the image around the binaries under test, on a Debian whose C library can run them.
-/// The context lacks deploy/docker, as in the command that release 0.1.4 documented.
+/// The build context deliberately lacks deploy/docker, because the command that release 0.1.4
+/// documented has none either, and must keep working.
 fn build_image_from_binaries(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
     let context_path = |file: &str| context.path().join(file);
@@ -524,6 +526,7 @@ fn build_image_from_binaries(image: &str, dockerfile: &str, binaries: &[&str]) {
         .run()
         .assert_success();
 
+    // `base-images for FILES` prints the name of an image that can run these programs.
     let base = base_images_command()
         .arg("for")
         .args(binaries.iter().copied().map(context_path))
@@ -551,8 +554,8 @@ fn assert_has_package_symlinks(image: &str) {
     }
 }
 
-/// The program finds the CAs of the system: it only fails afterwards, because no server runs in the
-/// container.
+/// Checks that the image has the system's CA certificates. Without them, the command would fail
+/// before its connection is refused.
 fn assert_has_ca_certificates(image: &str) {
     let output = Command::new("docker")
         .args([
@@ -572,7 +575,7 @@ fn assert_has_ca_certificates(image: &str) {
 
 /// The image runs with the commands, variables and probes of manifests that were written for etcd.
 async fn assert_replaces_etcd_image(image: &str) {
-    let starts: [&[&str]; 4] = [
+    let image_and_command_variants: [&[&str]; 4] = [
         // Kubernetes' `command`.
         &["--entrypoint", "etcd", image],
         // Compose's `command`.
@@ -581,13 +584,13 @@ async fn assert_replaces_etcd_image(image: &str) {
         &[image],
     ];
 
-    for start in starts {
+    for image_and_command in image_and_command_variants {
         let run = ["run", "--detach", "--network=none", "--no-healthcheck"];
         let variables = ["--env=ETCD_NAME=e1", "--env=ETCD_DATA_DIR=/tmp/etcd"];
-        let container = Container(docker(&[&run[..], &variables, start].concat()));
+        let container = Container(docker(&[&run[..], &variables, image_and_command].concat()));
         let etcdctl = ["exec", &container.0, "/usr/local/bin/etcdctl"];
         let etcdctl_succeeds = |args: &[&str]| docker_succeeds(&[&etcdctl, args].concat());
-        eventually(&format!("{start:?} is healthy"), || async {
+        eventually(&format!("{image_and_command:?} is healthy"), || async {
             let is_healthy = etcdctl_succeeds(&["endpoint", "health"]);
             is_healthy.then_some(()).ok_or("not healthy".to_owned())
         })
@@ -599,7 +602,10 @@ async fn assert_replaces_etcd_image(image: &str) {
         ]
         .concat();
         let members = docker(&[&etcdctl_with_timeouts[..], &["member", "list"]].concat());
-        assert!(members.contains(", started, e1, "), "{start:?}: {members}");
+        assert!(
+            members.contains(", started, e1, "),
+            "{image_and_command:?}: {members}"
+        );
         assert_eq!(
             docker(&[&etcdctl_with_timeouts[..], &["get", "missing"]].concat()),
             ""
@@ -686,9 +692,13 @@ async fn assert_stats_link_to_console(project: &ComposeProject) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_keep_names_through_kill_scale_and_restart() {
-    let Some(mut project) =
-        ComposeProject::build(ComposeVersion::Version2, "", "Dockerfile", &["quorate"])
-    else {
+    let repository_root = "";
+    let Some(mut project) = ComposeProject::build(
+        ComposeVersion::Version2,
+        repository_root,
+        "Dockerfile",
+        &["quorate"],
+    ) else {
         return;
     };
 
@@ -729,6 +739,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         "{stored}"
     );
 
+    // Registrations succeed after the leader is killed, and after scaling up under load.
     let leader = project.wait_for_leader().await;
     docker(&["kill", &leader]);
     register_with_retries(&browser, "Grace").await;
@@ -739,8 +750,8 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     project.wait_for_voters(&project.nodes()).await;
     register_with_retries(&browser, "Barbara").await;
 
-    // The two removed nodes have left by then, so that one of the other three can be lost
-    // immediately.
+    // The two nodes have left the cluster when `scale` returns, so it survives the immediate loss
+    // of one of the other three.
     project.scale("kv-node", 3);
     project.wait_for_backends(3).await;
     project.destroy_node(&project.wait_for_leader().await);
@@ -907,7 +918,8 @@ async fn the_library_lends_in_containers() {
     assert_eq!(library.containers("node").len(), 4);
 }
 
-/// Ubuntu 22.04 has glibc 2.35, and 24.04 has 2.39.
+/// The fake programs contain only the glibc versions that they require. Ubuntu 22.04 has glibc
+/// 2.35, and 24.04 has 2.39.
 #[test]
 fn the_base_image_has_the_c_library_that_a_program_needs() {
     let dir = tempfile::tempdir().unwrap();
@@ -922,7 +934,7 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
     );
 
     let program = dir.path().join("program");
-    for (minor, suite) in [
+    for (glibc_minor, suite) in [
         (35, "bookworm"),
         (36, "bookworm"),
         (39, "trixie"),
@@ -931,7 +943,7 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
     ] {
         std::fs::write(
             &program,
-            format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0"),
+            format!("\0GLIBC_2.2.5\0GLIBC_2.{glibc_minor}\0GLIBC_2.9\0"),
         )
         .unwrap();
         let base = base_images_command()
@@ -951,16 +963,17 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
 fn the_builder_stage_gets_every_crate() {
     let read = |file| std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
     let workspace = read("Cargo.toml");
-    let context = read(".dockerignore");
+    let dockerignore = read(".dockerignore");
     let (_, rest) = workspace.split_once("\nmembers = [\n").unwrap();
     let (members, _) = rest.split_once(']').unwrap();
 
     for member in members.lines() {
         let member = member.trim().trim_end_matches(',').trim_matches('"');
+        // A line `!DIR` includes the crate, if DIR is its directory or one of its ancestors.
         let dirs = Path::new(member).ancestors();
         let is_included = dirs
             .map(|dir| format!("!{}", dir.display()))
-            .any(|line| context.lines().any(|entry| entry == line));
+            .any(|line| dockerignore.lines().any(|entry| entry == line));
         assert!(is_included, ".dockerignore lacks {member}");
     }
 }

@@ -1,8 +1,5 @@
-//! The settings of a simulated node. They come from flags, like those of a real one, so a plan can
-//! give it any of them.
-//!
-//! A plan describes one simulated run, and founders are the initial members. `Settings::copies`
-//! configures the archive, and the `upstream` that a standby cluster replicates.
+//! The settings of a simulated node. They are parsed from flags, like those of a real node, so a
+//! simulated run can use any flag.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -34,8 +31,8 @@ pub(crate) type ObjectStoreFactory = Arc<dyn Fn(Host) -> Arc<dyn ObjectStore> + 
 /// What the nodes of a run store outside their logs and stores.
 #[derive(Clone)]
 pub(crate) struct ExternalStorage {
-    /// Stands for the object store at every URL.
-    objects: ObjectStoreFactory,
+    /// Replaces the object store of every archive, whatever its URL.
+    object_store_factory: ObjectStoreFactory,
     /// Real files, which no fault affects: the times of auto-compaction, and downloaded backups.
     root_dir: PathBuf,
 }
@@ -46,8 +43,14 @@ impl ExternalStorage {
         ExternalStorage::with_store(root_dir, Arc::new(move |_| store.clone()))
     }
 
-    pub(crate) fn with_store(root_dir: PathBuf, objects: ObjectStoreFactory) -> ExternalStorage {
-        ExternalStorage { objects, root_dir }
+    pub(crate) fn with_store(
+        root_dir: PathBuf,
+        object_store_factory: ObjectStoreFactory,
+    ) -> ExternalStorage {
+        ExternalStorage {
+            object_store_factory,
+            root_dir,
+        }
     }
 
     /// Removes the real files of a host.
@@ -62,7 +65,7 @@ impl ExternalStorage {
     }
 
     fn attach_object_store(&self, archive: &mut Archive, host: Host) {
-        kv_archive::internals::replace_store(archive, (self.objects)(host));
+        kv_archive::internals::replace_store(archive, (self.object_store_factory)(host));
     }
 }
 
@@ -93,29 +96,34 @@ pub(crate) fn node_settings(
     if let Some(archive) = &mut settings.copies.archive {
         storage.attach_object_store(archive, process.host);
     }
+    // A standby replicates its upstream, which is either an archive or another cluster.
     match &mut settings.copies.upstream {
         Some(Upstream::Archive(archive)) => storage.attach_object_store(archive, process.host),
-        Some(Upstream::Cluster(client, _)) => bridge::attach(client, net.clone(), process),
+        Some(Upstream::Cluster(client, _)) => {
+            // Send the client's requests through the simulated network.
+            bridge::attach(client, net.clone(), process)
+        }
         None => {}
     }
     Ok(settings)
 }
 
 fn node_flags(host: Host, cluster: &ClusterSettings) -> String {
-    let founders = cluster.first_host..cluster.first_host + cluster.nodes;
-    let (members, state, extra_flags) = match &cluster.standby_flags {
+    let initial_hosts = cluster.first_host..cluster.first_host + cluster.nodes;
+    let (member_hosts, state, extra_flags) = match &cluster.standby_flags {
+        // The standby is a cluster with a single member.
         Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
-        _ if founders.contains(&host) => (founders, "new", &cluster.flags),
-        // For a new node an operator lists all members, because the founders may have been removed
-        // by then.
+        _ if initial_hosts.contains(&host) => (initial_hosts, "new", &cluster.flags),
+        // A node that joins later is given all possible members, because the initial members may
+        // have been removed by then.
         _ => (
-            founders.start..founders.end + JOINERS_MAX,
+            initial_hosts.start..initial_hosts.end + JOINERS_MAX,
             "existing",
             &cluster.flags,
         ),
     };
 
-    let members: Vec<_> = members
+    let members: Vec<_> = member_hosts
         .map(|member| format!("n{member}={}", cluster.peer_url(member)))
         .collect();
     // The default list of members is left out if the extra flags say how to find the cluster.

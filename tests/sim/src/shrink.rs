@@ -1,4 +1,5 @@
-//! Finds a short schedule that still fails, by removing first many and then few faults at a time.
+//! Minimizes a failing `Plan`, the description of a simulated run, by removing chunks of its
+//! faults. The chunk size is halved after each pass.
 
 use std::{fs, path::Path};
 
@@ -19,16 +20,16 @@ pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
 
     let mut chunk_len = plan.faults.len().div_ceil(2);
     while chunk_len > 0 {
-        let mut from = 0;
-        while from < plan.faults.len() {
+        let mut chunk_start = 0;
+        while chunk_start < plan.faults.len() {
             let mut shorter = plan.clone();
-            let to = (from + chunk_len).min(shorter.faults.len());
-            shorter.faults.drain(from..to);
+            let chunk_end = (chunk_start + chunk_len).min(shorter.faults.len());
+            shorter.faults.drain(chunk_start..chunk_end);
             shorter.end_after_last_fault();
             if reproduces_failure(&shorter, out)? {
                 plan = shorter;
             } else {
-                from += chunk_len;
+                chunk_start += chunk_len;
             }
         }
         chunk_len /= 2;
@@ -38,11 +39,10 @@ pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-/// Writes the plan to `path` and runs it. Any violation counts, not only the original one.
+/// Writes the plan to `path` and runs it in a child process. Any violation counts, not only the
+/// original one.
 fn reproduces_failure(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
     fs::write(path, plan.to_json()?)?;
-    Ok(!ChildRun::spawn_plan(path)?
-        .wait_for_outcome()?
-        .violations
-        .is_empty())
+    let outcome = ChildRun::spawn_plan(path)?.wait_for_outcome()?;
+    Ok(!outcome.violations.is_empty())
 }

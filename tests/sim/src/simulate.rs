@@ -86,7 +86,7 @@ impl SimulateArgs {
         let started_at = Instant::now();
         let started_count = &AtomicU64::new(0);
         let mut summary = Summary::default();
-        let collected = thread::scope(|scope| {
+        let collection_result = thread::scope(|scope| {
             let (sender, results) = mpsc::channel();
             for _ in 0..self.jobs.max(1) {
                 let sender = sender.clone();
@@ -96,13 +96,13 @@ impl SimulateArgs {
             self.collect_results(results, started_at, &mut summary)
         });
 
-        for (case, count) in &summary.counts {
+        for (case, count) in &summary.case_counts {
             println!("{case}: {count}");
         }
         println!("{}", summary.format_line(started_at.elapsed()));
 
-        collected?;
-        Ok(if summary.failed == 0 {
+        collection_result?;
+        Ok(if summary.failed_runs == 0 {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
@@ -116,7 +116,7 @@ impl SimulateArgs {
         started_at: Instant,
         results: &Sender<SeedResult>,
     ) {
-        let flags = self.flags();
+        let flags = self.run_flags();
         let timeout = Duration::from_secs(self.timeout);
         while let Some(seed) = self.next_seed(started_count, started_at) {
             let outcome =
@@ -127,7 +127,7 @@ impl SimulateArgs {
         }
     }
 
-    /// Takes the next seed, if the limits allow another. The seeds that are taken have no gaps.
+    /// Claims the next consecutive seed, unless `--seeds` or `--budget` has been reached.
     fn next_seed(&self, started_count: &AtomicU64, started_at: Instant) -> Option<u64> {
         let seeds_default = if self.budget.is_some() {
             u64::MAX
@@ -141,6 +141,7 @@ impl SimulateArgs {
         // The first seed runs even if the budget is spent.
         let limit = if is_budget_spent { 1 } else { seeds };
 
+        // The count before the increment is the offset from the first seed.
         let offset = started_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
             (count < limit).then(|| count + 1)
         });
@@ -174,8 +175,9 @@ impl SimulateArgs {
         }
     }
 
+    /// Prints how to repeat a failed seed. With `--keep`, also saves its plan, if it has one.
     fn report_failure(&self, seed: u64, violation: &str) -> anyhow::Result<()> {
-        let flags = self.flags().join(" ");
+        let flags = self.run_flags().join(" ");
         println!("seed {seed}: {violation}\n  repeat with: {PROGRAM} run {seed} {flags} --verbose");
 
         if let Some(dir) = &self.keep
@@ -190,8 +192,8 @@ impl SimulateArgs {
         Ok(())
     }
 
-    /// The flags of `run` for each seed.
-    fn flags(&self) -> Vec<String> {
+    /// The flags of the `run` subcommand, which each child process executes.
+    fn run_flags(&self) -> Vec<String> {
         let mut flags = if self.sites {
             vec!["--sites".to_owned()]
         } else if let Some(situation) = self.restores {
@@ -208,28 +210,29 @@ impl SimulateArgs {
 #[derive(Default)]
 struct Summary {
     runs: u64,
-    failed: u64,
+    failed_runs: u64,
     simulated_ms: u64,
     operations: u64,
-    acknowledged: u64,
+    acknowledged_operations: u64,
     faults: u64,
     power_cuts: u64,
-    counts: BTreeMap<String, u64>,
+    /// How often the runs have reached certain cases, such as a rejection by a quota, by name.
+    case_counts: BTreeMap<String, u64>,
 }
 
 impl Summary {
     fn add(&mut self, outcome: &Outcome) {
         self.runs += 1;
         if !outcome.violations.is_empty() {
-            self.failed += 1;
+            self.failed_runs += 1;
         }
         self.simulated_ms += outcome.simulated_ms;
         self.operations += outcome.operations;
-        self.acknowledged += outcome.acknowledged;
+        self.acknowledged_operations += outcome.acknowledged;
         self.faults += outcome.faults;
         self.power_cuts += outcome.power_cuts;
         for (case, count) in &outcome.counts {
-            *self.counts.entry(case.clone()).or_default() += count;
+            *self.case_counts.entry(case.clone()).or_default() += count;
         }
     }
 
@@ -240,12 +243,12 @@ impl Summary {
             "{} seeds, {} failed; {:.1} hours simulated in {:.0} s ({:.0} times real time); {} operations, {} acknowledged; {} faults, \
              {} power cuts",
             self.runs,
-            self.failed,
+            self.failed_runs,
             hours,
             elapsed.as_secs_f64(),
             hours * 3600.0 / elapsed.as_secs_f64(),
             self.operations,
-            self.acknowledged,
+            self.acknowledged_operations,
             self.faults,
             self.power_cuts,
         )

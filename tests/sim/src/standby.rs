@@ -24,10 +24,12 @@ pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), S
                 .filter_map(Machine::node)
                 .collect();
             let newest = nodes.into_iter().max_by_key(|node| node.store().revision());
-            if let Some((copy, source)) = standby.node().zip(newest)
-                && copy.store().revision() == source.store().revision()
+            if let Some((standby_node, primary_node)) = standby.node().zip(newest)
+                && standby_node.store().revision() == primary_node.store().revision()
             {
-                return Ok::<_, String>(read_all_keys(&copy)? == read_all_keys(&source)?);
+                return Ok::<_, String>(
+                    read_all_keys(&standby_node)? == read_all_keys(&primary_node)?,
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -42,14 +44,14 @@ pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), S
 }
 
 fn read_all_keys(node: &Node) -> Result<Vec<KeyValue>, String> {
-    let all = Range {
+    let all_keys = Range {
         key: "\0".into(),
         range_end: "\0".into(),
         ..Range::default()
     };
     let read = node
         .store()
-        .range(&all)
+        .range(&all_keys)
         .map_err(|error| error.to_string())?;
     Ok(read.result.kvs)
 }

@@ -1,4 +1,4 @@
-//! A hash of everything that happened in a run. Two runs of a seed must have the same.
+//! A hash of everything that happened in a run. Two runs of a seed must have the same hash.
 
 use std::{fmt, sync::OnceLock};
 
@@ -34,7 +34,7 @@ impl Trace {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// Adds an event to the hash.
+    /// Adds an event to the hash: the current time, and the `numbers` that describe the event.
     pub(crate) fn record(&self, numbers: &[u64]) {
         let now = self.now_ns();
         let mut state = self.state.lock();
@@ -61,7 +61,7 @@ impl Trace {
     }
 }
 
-/// Gives the nodes' logs the simulated seconds since their first line.
+/// Formats the timestamps in the nodes' logs as simulated seconds since the first line.
 #[derive(Default)]
 pub(crate) struct SimulatedTime(OnceLock<Instant>);
 

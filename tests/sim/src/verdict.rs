@@ -10,12 +10,12 @@ use crate::{net::Host, trace::Trace};
 pub(crate) struct Verdict {
     trace: Arc<Trace>,
     violations: Mutex<Vec<String>>,
-    may_be_removed: Mutex<Vec<Host>>,
-    may_be_rolled_back: Mutex<Vec<Host>>,
-    /// The nodes that have stopped for good, after an allowed removal or rollback.
-    removed: Mutex<Vec<Host>>,
+    allowed_removals: Mutex<Vec<Host>>,
+    allowed_rollbacks: Mutex<Vec<Host>>,
+    /// The nodes that have exited after an allowed removal or rollback.
+    permanently_stopped: Mutex<Vec<Host>>,
     /// The nodes that have stopped to replace their stores.
-    restarts: Mutex<BTreeSet<Host>>,
+    restart_requests: Mutex<BTreeSet<Host>>,
 }
 
 impl Verdict {
@@ -24,10 +24,10 @@ impl Verdict {
         Arc::new(Verdict {
             trace,
             violations: Mutex::default(),
-            may_be_removed: Mutex::default(),
-            may_be_rolled_back: Mutex::default(),
-            removed: Mutex::default(),
-            restarts: Mutex::default(),
+            allowed_removals: Mutex::default(),
+            allowed_rollbacks: Mutex::default(),
+            permanently_stopped: Mutex::default(),
+            restart_requests: Mutex::default(),
         })
     }
 
@@ -39,41 +39,41 @@ impl Verdict {
 
     /// From now on, it is not a violation if the node reports that it was removed.
     pub(crate) fn allow_removal(&self, host: Host) {
-        self.may_be_removed.lock().push(host);
+        self.allowed_removals.lock().push(host);
     }
 
     /// From now on, it is not a violation if the node reports that its disk is an older copy.
     pub(crate) fn allow_rollback(&self, host: Host) {
-        self.may_be_rolled_back.lock().push(host);
+        self.allowed_rollbacks.lock().push(host);
     }
 
-    /// Whether a node has stopped for good, with a reason that the faults justify.
+    /// Whether a node has exited after an allowed removal or rollback.
     pub(crate) fn was_removed(&self, host: Host) -> bool {
-        self.removed.lock().contains(&host)
+        self.permanently_stopped.lock().contains(&host)
     }
 
     /// Records that a node has failed, which is a violation unless an injected fault explains it.
     pub(crate) fn record_node_failure(&self, host: Host, reason: &str) {
         let is_removal =
-            reason.contains("was removed") && self.may_be_removed.lock().contains(&host);
+            reason.contains("was removed") && self.allowed_removals.lock().contains(&host);
         let is_rollback =
-            reason.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
+            reason.contains("older copy") && self.allowed_rollbacks.lock().contains(&host);
 
         if is_removal || is_rollback {
-            self.removed.lock().push(host);
+            self.permanently_stopped.lock().push(host);
             self.trace
                 .log(format_args!("node {host} stops for good: {reason}"));
         } else if reason.contains("has to be replaced") {
-            self.restarts.lock().insert(host);
+            self.restart_requests.lock().insert(host);
         } else {
             self.add_violation(format!("node {host} cannot continue: {reason}"));
         }
     }
 
-    /// Whether a node has asked since the last call to be started again, which the program does by
-    /// itself.
+    /// Whether a node has stopped to replace its store since the last call. A real node restarts
+    /// automatically in that case, so the simulation must restart it too.
     pub(crate) fn take_restart_request(&self, host: Host) -> bool {
-        self.restarts.lock().remove(&host)
+        self.restart_requests.lock().remove(&host)
     }
 
     /// All violations.

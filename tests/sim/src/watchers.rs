@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{
     Answer, Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::wire;
+use quorate_checkers::wire::{self, span as key_and_range_end};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -105,9 +105,9 @@ impl Watcher {
 
     /// Creates the watch on a node. Returns its stream, and the revision of the store at that time.
     async fn open(&mut self, node: Host) -> Result<(Streaming<pb::WatchResponse>, u64), Status> {
-        let host = FIRST_CLIENT_HOST + self.client.number as usize;
-        let mut watches = WatchClient::new(self.client.net.client(host, node));
-        let (key, range_end) = wire::span(&self.keys);
+        let client_host = FIRST_CLIENT_HOST + self.client.number as usize;
+        let mut watches = WatchClient::new(self.client.net.client(client_host, node));
+        let (key, range_end) = key_and_range_end(&self.keys);
         let create = pb::WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -124,14 +124,15 @@ impl Watcher {
             futures::StreamExt::chain(futures::stream::iter([request]), futures::stream::pending());
         let mut stream = watches.watch(requests).await?.into_inner();
 
-        let created = stream.message().await?;
-        let created = created.filter(|created| created.created);
-        let header = created.and_then(|created| created.header);
+        let first_response = stream.message().await?;
+        let confirmation = first_response.filter(|response| response.created);
+        let header = confirmation.and_then(|response| response.header);
         let header = header.ok_or_else(|| Status::internal("the watch was not created"))?;
         Ok((stream, header.revision.cast_unsigned()))
     }
 
-    /// Records the responses until the watch ends.
+    /// Records the responses until the watch ends, or is closed after a random time. `revision` is
+    /// the revision of the store when the watch was created.
     async fn record_responses(
         &mut self,
         mut stream: Streaming<pb::WatchResponse>,
@@ -172,7 +173,7 @@ impl Watcher {
     }
 
     /// If the node has canceled the watch because of a compaction, it resumes at the oldest
-    /// revision that is left.
+    /// revision that is still available.
     fn handle_cancellation(&mut self, response: &pb::WatchResponse) -> WatchEnd {
         match u64::try_from(response.compact_revision) {
             Ok(compact_revision) if compact_revision > 0 => {
@@ -188,10 +189,10 @@ impl Watcher {
             .header
             .map_or(0, |header| header.revision.cast_unsigned());
         let events: Vec<Event> = response.events.into_iter().map(convert_event).collect();
-        if let Some(last) = events.last() {
-            let last = last.revision();
-            self.next_revision = Some(last + 1);
-            self.progress.lock().insert(self.watch_id, last);
+        if let Some(last_event) = events.last() {
+            let last_revision = last_event.revision();
+            self.next_revision = Some(last_revision + 1);
+            self.progress.lock().insert(self.watch_id, last_revision);
         }
 
         WatchResponse {

@@ -14,12 +14,15 @@ use quorate_checkers::{
 use tonic::{Code, Status};
 
 /// Errors that guarantee that nothing was executed, according to the same rule as in `kv-client`.
-const NOT_EXECUTED: [&str; 4] = [
+const NOT_EXECUTED_MESSAGES: [&str; 4] = [
     "etcdserver: no leader",
     "etcdserver: not leader",
     "etcdserver: rpc not supported for learner",
     "etcdserver: too many requests",
 ];
+
+/// The revision in a range request that reads the current state.
+const LATEST_REVISION: u64 = 0;
 
 /// Whether a request can change anything.
 pub(crate) fn is_write(request: &Request) -> bool {
@@ -31,7 +34,7 @@ pub(crate) fn is_write(request: &Request) -> bool {
 
 /// Whether an error means that the request was certainly not executed.
 pub(crate) fn is_certainly_not_executed(request: &Request, status: &Status) -> bool {
-    // This takes several steps, some of which may have been executed.
+    // Acquiring a lock takes several steps, some of which may have been executed.
     if matches!(request, Request::LockAcquire { .. }) {
         return false;
     }
@@ -41,7 +44,7 @@ pub(crate) fn is_certainly_not_executed(request: &Request, status: &Status) -> b
         return kv_node::internals::was_never_accepted(status);
     }
 
-    NOT_EXECUTED.contains(&status.message())
+    NOT_EXECUTED_MESSAGES.contains(&status.message())
         || matches!(
             status.code(),
             Code::InvalidArgument
@@ -65,20 +68,20 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             serializable,
             revision,
         } => {
-            let range = range(keys, *serializable, revision.unwrap_or(0));
+            let range = range(keys, *serializable, revision.unwrap_or(LATEST_REVISION));
             let read = kv.range(range).await?.into_inner();
-            build_response(read.header, Reply::Read(key_values(read.kvs)))
+            build_answer(read.header, Reply::Read(key_values(read.kvs)))
         }
         Request::Put { key, value, lease } => {
             let written = kv.put(put(key, value, *lease)).await?.into_inner();
-            build_response(written.header, Reply::Put)
+            build_answer(written.header, Reply::Put)
         }
         Request::Delete { keys } => {
             let deleted = kv.delete_range(delete(keys)).await?.into_inner();
             let reply = Reply::Delete {
                 deleted: deleted.deleted.cast_unsigned(),
             };
-            build_response(deleted.header, reply)
+            build_answer(deleted.header, reply)
         }
         Request::CompareAndSet {
             key,
@@ -92,7 +95,7 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             let reply = Reply::CompareAndSet {
                 succeeded: response.succeeded,
             };
-            build_response(response.header, reply)
+            build_answer(response.header, reply)
         }
         Request::Txn(txn) => {
             let response = kv.txn(wire::txn(txn)).await?.into_inner();
@@ -106,7 +109,7 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
                 succeeded: response.succeeded,
                 results,
             });
-            build_response(response.header, reply)
+            build_answer(response.header, reply)
         }
         Request::LeaseGrant { .. }
         | Request::LeaseKeepAlive { .. }
@@ -121,14 +124,14 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
                 .unlock(message)
                 .await?
                 .into_inner();
-            build_response(released.header, Reply::LockReleased)
+            build_answer(released.header, Reply::LockReleased)
         }
         Request::Compact { revision } => {
             let message = pb::CompactionRequest {
                 revision: revision.cast_signed(),
                 physical: false,
             };
-            build_response(
+            build_answer(
                 kv.compact(message).await?.into_inner().header,
                 Reply::Compacted,
             )
@@ -150,29 +153,29 @@ async fn acquire_lock(
     let acquired = LockClient::new(transport).lock(request).await?.into_inner();
     let key = String::from_utf8_lossy(&acquired.key).into_owned();
 
-    // The fencing number is the create revision of the lock's key, which has to be read.
-    let (serializable, latest_revision) = (false, 0);
+    // The fencing token is the create revision of the lock's key, which has to be read.
+    let serializable = false;
     let read = kv
         .range(range(
             &Keys::Key(key.clone()),
             serializable,
-            latest_revision,
+            LATEST_REVISION,
         ))
         .await?
         .into_inner();
-    let created = read
+    let lock_kv = read
         .kvs
         .first()
         .ok_or_else(|| Status::unavailable("the lock has already been lost"))?;
-    let fencing = created.create_revision.cast_unsigned();
-    build_response(read.header, Reply::Lock { key, fencing })
+    let fencing = lock_kv.create_revision.cast_unsigned();
+    build_answer(read.header, Reply::Lock { key, fencing })
 }
 
 async fn call_lease(
     mut leases: LeaseClient<Transport>,
     request: &Request,
 ) -> Result<Answer, Status> {
-    let to_seconds = |ttl: i64| u64::try_from(ttl).unwrap_or(0);
+    let clamp_to_unsigned = |ttl: i64| u64::try_from(ttl).unwrap_or(0);
     match *request {
         Request::LeaseGrant { lease, ttl_s } => {
             let message = pb::LeaseGrantRequest {
@@ -180,17 +183,18 @@ async fn call_lease(
                 ttl: ttl_s.cast_signed(),
             };
             let granted = leases.lease_grant(message).await?.into_inner();
-            let ttl_s = to_seconds(granted.ttl);
-            build_response(granted.header, Reply::Lease { ttl_s })
+            let ttl_s = clamp_to_unsigned(granted.ttl);
+            build_answer(granted.header, Reply::Lease { ttl_s })
         }
         Request::LeaseKeepAlive { lease } => {
             let message = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-            let mut renewed = leases.lease_keep_alive(message).await?.into_inner();
-            let renewed = renewed.message().await?;
-            let renewed = renewed
+            let mut responses = leases.lease_keep_alive(message).await?.into_inner();
+            let renewed = responses
+                .message()
+                .await?
                 .ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
-            let ttl_s = to_seconds(renewed.ttl);
-            build_response(renewed.header, Reply::Lease { ttl_s })
+            let ttl_s = clamp_to_unsigned(renewed.ttl);
+            build_answer(renewed.header, Reply::Lease { ttl_s })
         }
         Request::LeaseTimeToLive { lease } => {
             let message = pb::LeaseTimeToLiveRequest {
@@ -200,21 +204,22 @@ async fn call_lease(
             let remaining = leases.lease_time_to_live(message).await?.into_inner();
             // The API reports a TTL of 0 for a lease in its last second, and -1 for one that does
             // not exist. In a history, 0 means that there is no such lease.
-            let ttl_s = to_seconds(if remaining.ttl == 0 { 1 } else { remaining.ttl });
-            build_response(remaining.header, Reply::Lease { ttl_s })
+            let ttl_s = clamp_to_unsigned(if remaining.ttl == 0 { 1 } else { remaining.ttl });
+            build_answer(remaining.header, Reply::Lease { ttl_s })
         }
         Request::LeaseRevoke { lease } => {
             let revoked = leases
                 .lease_revoke(pb::LeaseRevokeRequest { id: lease })
                 .await?
                 .into_inner();
-            build_response(revoked.header, Reply::LeaseRevoked)
+            build_answer(revoked.header, Reply::LeaseRevoked)
         }
         _ => Err(Status::internal("not a lease request")),
     }
 }
 
-fn build_response(header: Option<pb::ResponseHeader>, reply: Reply) -> Result<Answer, Status> {
+/// Combines a reply with the revision in the response header, as a history records them.
+fn build_answer(header: Option<pb::ResponseHeader>, reply: Reply) -> Result<Answer, Status> {
     let header = header.ok_or_else(|| Status::internal("a response without a header"))?;
     Ok(Answer {
         revision: header.revision.cast_unsigned(),

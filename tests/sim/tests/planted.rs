@@ -5,8 +5,7 @@
 //! seeds must find the mistake, and `quorate-sim planted --seconds 60` shows which seed to begin
 //! with.
 //!
-//! Every run of the tests includes the module `every_run`. The other mistakes are left to
-//! `scripts/test nightly`.
+//! The tests in the module `every_run` always run. The others run only in `scripts/test nightly`.
 //!
 //! A *planted mistake* is a deliberate bug in the product, which exists only in test builds and is
 //! enabled by its name. A *plan* is the schedule of faults that a seed generates. One seed in
@@ -19,7 +18,7 @@ use quorate_planted::flag_for;
 use quorate_sim::{AIMED_EVERY, Outcome};
 
 /// Seconds of simulated time with faults.
-const SECONDS: &str = "60";
+const FAULT_SECONDS: &str = "60";
 
 /// Maximum number of seeds to try, if the first one no longer finds the mistake.
 const SEEDS_MAX: u64 = 30;
@@ -28,26 +27,26 @@ const SEEDS_MAX: u64 = 30;
 const AIMED_MISTAKES: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
 
 fn assert_detected(mistake: &str, first_seed: u64, expected_violation: &str) {
-    let step = if AIMED_MISTAKES.contains(&mistake) {
+    let seed_step = if AIMED_MISTAKES.contains(&mistake) {
         AIMED_EVERY
     } else {
         1
     };
 
-    let mut seeds = (0..SEEDS_MAX).map(|run| first_seed + run * step);
+    let mut seeds = (0..SEEDS_MAX).map(|attempt| first_seed + attempt * seed_step);
     assert!(
         seeds.any(|seed| is_detected(seed, mistake, expected_violation)),
         "{mistake} is not found"
     );
 }
 
-/// For a mistake with a plan of its own, which must not depend on a lucky seed, and must pass
-/// without the mistake.
+/// Checks a mistake that has a dedicated kind of plan. Three seeds must pass without the mistake,
+/// and at least two of them must detect it.
 fn assert_detected_by_most_seeds(mistake: &str, expected_violation: &str) {
     let seeds = 0..3;
     for seed in seeds.clone() {
         assert_eq!(
-            run(seed, mistake, &[]).violations,
+            run_seed(seed, mistake, &[]).violations,
             [""; 0],
             "seed {seed} without {mistake}"
         );
@@ -63,18 +62,18 @@ fn assert_detected_by_most_seeds(mistake: &str, expected_violation: &str) {
 }
 
 fn is_detected(seed: u64, mistake: &str, expected_violation: &str) -> bool {
-    let violations = run(seed, mistake, &["--plant", mistake]).violations;
+    let violations = run_seed(seed, mistake, &["--plant", mistake]).violations;
     violations
         .iter()
         .any(|violation| violation.contains(expected_violation))
 }
 
-/// Runs a seed in the mode that suits a mistake. Only `--plant` in `extra_flags` enables the
-/// mistake.
-fn run(seed: u64, mistake: &str, extra_flags: &[&str]) -> Outcome {
+/// Runs a seed in the simulation mode that can detect a mistake, which `flag_for` selects. The
+/// mistake itself is enabled only if `extra_flags` has `--plant`.
+fn run_seed(seed: u64, mistake: &str, extra_flags: &[&str]) -> Outcome {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .args(["run", &seed, "--seconds", SECONDS, "--json"])
+        .args(["run", &seed, "--seconds", FAULT_SECONDS, "--json"])
         .args(flag_for(mistake))
         .args(extra_flags)
         .output()
@@ -83,7 +82,7 @@ fn run(seed: u64, mistake: &str, extra_flags: &[&str]) -> Outcome {
 }
 
 /// Makes a test for each mistake, from its name, the seed that finds it, and a part of the
-/// violation. `TESTED` lists the names.
+/// violation. `TESTED_MISTAKES` lists the names.
 macro_rules! detection_tests {
     ($($mistake:ident $seed:literal $violation:literal;)*) => {
         $(
@@ -93,7 +92,7 @@ macro_rules! detection_tests {
             }
         )*
 
-        const TESTED: &[&str] = &[$(stringify!($mistake)),*];
+        const TESTED_MISTAKES: &[&str] = &[$(stringify!($mistake)),*];
     };
 }
 
@@ -125,8 +124,8 @@ mod every_run {
     #[test]
     fn every_mistake_has_a_test() {
         let tested = [
-            crate::TESTED,
-            TESTED,
+            crate::TESTED_MISTAKES,
+            TESTED_MISTAKES,
             &["flushed_early", "read_joins_old_round"],
         ]
         .concat();

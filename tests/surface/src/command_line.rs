@@ -1,5 +1,5 @@
-//! The entries for a command line, from clap's tree of commands. Unlike the help, the tree also has
-//! what is hidden.
+//! The entries for a command line, from clap's tree of commands. Unlike the help, the tree includes
+//! hidden commands and flags.
 //!
 //! `Entries` is a set of lines, each naming something that later releases must still accept.
 
@@ -48,7 +48,7 @@ impl CommandLine {
             self.commands.insert(format!("{path} {name}"));
             self.commands
                 .extend(aliases.map(|alias| format!("{path} {alias}")));
-            // clap's own command repeats the whole tree.
+            // clap's `help` subcommand contains a copy of the whole tree.
             if name != "help" {
                 self.add_command(&format!("{path} {name}"), subcommand);
             }
@@ -56,7 +56,7 @@ impl CommandLine {
     }
 
     fn add_arg(&mut self, path: &str, arg: &Arg) {
-        let names = names(arg);
+        let names = arg_names(arg);
         for name in &names {
             self.flags.extend(
                 value_suffixes(arg)
@@ -79,9 +79,9 @@ impl CommandLine {
     }
 }
 
-/// All names of a flag, the long one first. An argument is known by its position, because its name
-/// is never typed.
-fn names(arg: &Arg) -> Vec<String> {
+/// All names of a flag, the long one first. A positional argument is listed by its index, because
+/// users never type its name.
+fn arg_names(arg: &Arg) -> Vec<String> {
     let longs = arg
         .get_long()
         .into_iter()
@@ -100,13 +100,13 @@ fn names(arg: &Arg) -> Vec<String> {
 /// What can follow the name: nothing, a value, or either.
 fn value_suffixes(arg: &Arg) -> Vec<&'static str> {
     // A positional argument is itself the value, so nothing follows it.
-    let values = arg.get_num_args().filter(|_| !arg.is_positional());
+    let value_count = arg.get_num_args().filter(|_| !arg.is_positional());
 
     let mut suffixes = Vec::new();
-    if values.is_none_or(|values| values.min_values() == 0) {
+    if value_count.is_none_or(|range| range.min_values() == 0) {
         suffixes.push("");
     }
-    if values.is_some_and(|values| values.takes_values()) {
+    if value_count.is_some_and(|range| range.takes_values()) {
         suffixes.push("=VALUE");
     }
     suffixes

@@ -1,5 +1,5 @@
-//! The text that lists a public API. It has one entry a line, except that the traits of a type are
-//! folded into one: they would be most of the file.
+//! The text that lists a public API. It has one entry per line, except that all traits of a type
+//! share one line. Otherwise they would make up most of the file.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,28 @@ pub type Entries = std::collections::BTreeSet<String>;
 
 /// What stands between a type and a trait in an entry.
 pub(crate) const IMPLEMENTS: &str = " implements ";
-/// Unlike `,` and `+`, this does not occur in the arguments of a trait.
-const SEPARATOR: &str = " | ";
+/// Separates the traits on a line. Unlike `,` and `+`, it does not occur in their arguments.
+const TRAIT_SEPARATOR: &str = " | ";
 
 /// The sorted lines for these entries.
 pub(crate) fn format_entries(entries: &Entries) -> String {
     let mut lines = Vec::new();
-    let mut traits: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut traits_by_type: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for entry in entries {
         match entry.split_once(IMPLEMENTS) {
-            Some((owner, name)) => traits.entry(owner).or_default().push(name),
+            Some((type_path, trait_name)) => traits_by_type
+                .entry(type_path)
+                .or_default()
+                .push(trait_name),
             None => lines.push(format!("{entry}\n")),
         }
     }
 
-    for (owner, names) in traits {
-        lines.push(format!("{owner}{IMPLEMENTS}{}\n", names.join(SEPARATOR)));
+    for (type_path, trait_names) in traits_by_type {
+        lines.push(format!(
+            "{type_path}{IMPLEMENTS}{}\n",
+            trait_names.join(TRAIT_SEPARATOR)
+        ));
     }
     lines.sort();
     lines.concat()
@@ -34,11 +40,11 @@ pub(crate) fn parse_entries(text: &str) -> Entries {
     let mut entries = Entries::new();
     for line in text.lines() {
         match line.split_once(IMPLEMENTS) {
-            Some((owner, names)) => {
+            Some((type_path, trait_names)) => {
                 entries.extend(
-                    names
-                        .split(SEPARATOR)
-                        .map(|name| format!("{owner}{IMPLEMENTS}{name}")),
+                    trait_names
+                        .split(TRAIT_SEPARATOR)
+                        .map(|trait_name| format!("{type_path}{IMPLEMENTS}{trait_name}")),
                 );
             }
             None => entries.extend([line.to_owned()]),

@@ -14,7 +14,7 @@ pub enum Kind {
     FlagVariables,
     /// All other environment variables that `quorate` reads, or sets for programs that it runs.
     OtherVariables,
-    /// The names under which `quorate` acts as another program.
+    /// The names of symbolic links through which `quorate` acts as another program.
     Links,
     /// Exit codes, each with a case in which it occurs.
     ExitCodes,

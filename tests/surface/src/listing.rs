@@ -19,8 +19,8 @@ use crate::shapes;
 const WRITE_VARIABLE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
 
-/// Checks that the entries of this kind that exist now are those of all releases, and the listed
-/// additions.
+/// Checks that `current` consists of exactly the entries of all releases and the listed unreleased
+/// additions. If `QUORATE_SURFACE_WRITE` is set, writes a listing instead.
 ///
 /// # Errors
 /// Names every entry that is missing, or else every one that is not listed.
@@ -28,8 +28,8 @@ pub fn check(kind: Kind, current: &Entries) -> anyhow::Result<()> {
     let listings = Listings::new(Path::new(env!("CARGO_MANIFEST_DIR")));
     match std::env::var(WRITE_VARIABLE).unwrap_or_default().as_str() {
         "" => listings.compare(kind, current),
-        UNRELEASED => listings.update(kind, current),
-        version => listings.release(version, kind, current),
+        UNRELEASED => listings.write_unreleased(kind, current),
+        version => listings.write_release(version, kind, current),
     }
 }
 
@@ -53,24 +53,29 @@ impl Listings {
     ///
     /// # Errors
     /// If the file exists, because replacing it would hide what has disappeared. Otherwise as
-    /// [`Listings::update`].
-    pub fn release(&self, version: &str, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+    /// [`Listings::write_unreleased`].
+    pub fn write_release(
+        &self,
+        version: &str,
+        kind: Kind,
+        current: &Entries,
+    ) -> anyhow::Result<()> {
         // The first release with entries of this kind has nothing to be compared with.
         let additions = if self.entries_by_release(kind)?.is_empty() {
             current.clone()
         } else {
-            self.additions(kind, current)?
+            self.validated_additions(kind, current)?
         };
         create_listing(&self.releases.join(version), kind, &additions)?;
-        self.update(kind, current)
+        self.write_unreleased(kind, current)
     }
 
-    /// Rewrites the additions of this kind. Without any, there is no file.
+    /// Rewrites the unreleased listing of this kind, or removes it if there are no additions.
     ///
     /// # Errors
     /// If what exists now breaks a release, or has a new exhaustive type.
-    pub fn update(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
-        let additions = self.additions(kind, current)?;
+    pub fn write_unreleased(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+        let additions = self.validated_additions(kind, current)?;
         let path = self.unreleased.join(kind.file_name());
         if path.exists() {
             fs::remove_file(&path).with_context(|| format!("cannot replace {}", path.display()))?;
@@ -82,8 +87,9 @@ impl Listings {
         create_listing(&self.unreleased, kind, &additions)
     }
 
+    /// Fails unless the unreleased listing has exactly the additions in `current`.
     fn compare(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
-        let additions = self.additions(kind, current)?;
+        let additions = self.validated_additions(kind, current)?;
         let listed = read_listing(&self.unreleased, kind)?;
 
         let added = additions
@@ -103,9 +109,9 @@ impl Listings {
         Ok(())
     }
 
-    /// The entries that no release has. Fails if a released entry is missing, or the rules for
-    /// shapes are broken: listing such a change does not make it acceptable.
-    fn additions(&self, kind: Kind, current: &Entries) -> anyhow::Result<Entries> {
+    /// The entries that no release has. Fails if a released entry is missing, or if `shapes`
+    /// finds an exhaustive type that is new or has changed. Such changes cannot be listed.
+    fn validated_additions(&self, kind: Kind, current: &Entries) -> anyhow::Result<Entries> {
         let listings = self.entries_by_release(kind)?;
         let file = kind.file_name();
         ensure!(
@@ -156,16 +162,16 @@ impl Listings {
     }
 }
 
-fn create_listing(listing: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
-    let path = listing.join(kind.file_name());
-    fs::create_dir_all(listing)
+fn create_listing(dir: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
+    let path = dir.join(kind.file_name());
+    fs::create_dir_all(dir)
         .and_then(|()| File::create_new(&path))
         .and_then(|mut file| file.write_all(format_entries(entries).as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn read_listing(listing: &Path, kind: Kind) -> anyhow::Result<Entries> {
-    let path = listing.join(kind.file_name());
+fn read_listing(dir: &Path, kind: Kind) -> anyhow::Result<Entries> {
+    let path = dir.join(kind.file_name());
     match fs::read_to_string(&path) {
         Ok(text) => Ok(parse_entries(&text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
@@ -199,6 +205,7 @@ mod tests {
         (dir, listings)
     }
 
+    /// The lines of the error message after the first.
     fn error_details(result: anyhow::Result<()>) -> Vec<String> {
         let error = result.unwrap_err().to_string();
         error.lines().skip(1).map(str::to_owned).collect()
@@ -213,7 +220,7 @@ mod tests {
             ["  + --new"]
         );
 
-        listings.update(Kind::Flags, &current).unwrap();
+        listings.write_unreleased(Kind::Flags, &current).unwrap();
         listings.compare(Kind::Flags, &current).unwrap();
         let listed = fs::read_to_string(dir.path().join("unreleased/flags.txt")).unwrap();
         assert_eq!(listed, "--new\n");
@@ -224,20 +231,28 @@ mod tests {
         let (dir, listings) = two_releases();
         let with_addition = entries("--a --b --c --new");
         let without_addition = entries("--a --b --c");
-        listings.update(Kind::Flags, &with_addition).unwrap();
+        listings
+            .write_unreleased(Kind::Flags, &with_addition)
+            .unwrap();
         assert_eq!(
             error_details(listings.compare(Kind::Flags, &without_addition)),
             ["  - --new"]
         );
 
-        listings.update(Kind::Flags, &without_addition).unwrap();
+        listings
+            .write_unreleased(Kind::Flags, &without_addition)
+            .unwrap();
         listings.compare(Kind::Flags, &without_addition).unwrap();
 
-        listings.update(Kind::Flags, &with_addition).unwrap();
-        listings.release("3", Kind::Flags, &with_addition).unwrap();
+        listings
+            .write_unreleased(Kind::Flags, &with_addition)
+            .unwrap();
+        listings
+            .write_release("3", Kind::Flags, &with_addition)
+            .unwrap();
         assert!(!dir.path().join("unreleased/flags.txt").exists());
         assert_eq!(
-            error_details(listings.update(Kind::Flags, &without_addition)),
+            error_details(listings.write_unreleased(Kind::Flags, &without_addition)),
             ["  3/flags.txt: --new"]
         );
     }
@@ -252,7 +267,7 @@ mod tests {
             expected
         );
         assert_eq!(
-            error_details(listings.release("3", Kind::Flags, &current)),
+            error_details(listings.write_release("3", Kind::Flags, &current)),
             expected
         );
         assert!(!dir.path().join("releases/3").exists());
@@ -278,7 +293,9 @@ mod tests {
             ("3", second, ""),
         ] {
             let current = parse_entries(offered);
-            listings.release(version, Kind::Items, &current).unwrap();
+            listings
+                .write_release(version, Kind::Items, &current)
+                .unwrap();
             listings.compare(Kind::Items, &current).unwrap();
 
             let path = listings.releases.join(version).join("items.txt");
@@ -290,9 +307,9 @@ mod tests {
     fn a_listing_is_not_replaced() {
         let (_dir, listings) = two_releases();
         listings
-            .release("1", Kind::Flags, &entries("--a --b --c"))
+            .write_release("1", Kind::Flags, &entries("--a --b --c"))
             .unwrap_err();
-        let kept = fs::read_to_string(listings.releases.join("1/flags.txt")).unwrap();
-        assert_eq!(kept, "--a\n--b\n");
+        let listing_text = fs::read_to_string(listings.releases.join("1/flags.txt")).unwrap();
+        assert_eq!(listing_text, "--a\n--b\n");
     }
 }

@@ -1,5 +1,5 @@
-//! Compares the public items of the libraries with the listings. Reads what `scripts/lint-rustc`
-//! has written during `scripts/test build`.
+//! Compares the public items of the libraries with the listings. Reads the rustdoc JSON that
+//! `scripts/lint-rustc` has written during `scripts/test build`.
 //!
 //! The *listings* are checked-in files with the public items of each release, and the additions
 //! since; `check` fails if the current entries differ from them. A *shape* is an entry with all
@@ -28,7 +28,7 @@ struct Args {
     json: PathBuf,
 }
 
-/// What is needed of the output of `cargo metadata`.
+/// The relevant fields in the output of `cargo metadata`.
 #[derive(Deserialize)]
 struct Metadata {
     workspace_root: PathBuf,
@@ -62,9 +62,9 @@ fn main() -> anyhow::Result<()> {
             src_path.display()
         );
 
-        let is_listed = |entry: &String| !is_for_fuzzing(entry, name);
-        entries.extend(items::list_items(&json)?.into_iter().filter(is_listed));
-        shapes.extend(items::list_shapes(&json)?.into_iter().filter(is_listed));
+        let is_public_api = |entry: &String| !is_for_fuzzing(entry, name);
+        entries.extend(items::list_items(&json)?.into_iter().filter(is_public_api));
+        shapes.extend(items::list_shapes(&json)?.into_iter().filter(is_public_api));
     }
 
     // Check shapes first, because a new field would otherwise be reported as an addition that only
@@ -78,7 +78,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The modules `fuzz` exist only with a feature that the tests enable.
+/// Whether an entry belongs to a module `fuzz`, which exists only with a feature that tests enable.
 fn is_for_fuzzing(entry: &str, library: &str) -> bool {
     let rest = entry.strip_prefix(library).unwrap_or_default();
     rest == " mod fuzz" || rest.starts_with("::fuzz ") || rest.starts_with("::fuzz::")

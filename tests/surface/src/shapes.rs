@@ -33,8 +33,9 @@ pub(crate) fn compare(released: &Entries, current: &Entries) -> anyhow::Result<(
     );
 
     let added = current.difference(released).map(String::as_str);
-    let added =
-        Vec::from_iter(added.filter(|entry| is_type(entry) && !is_reexport(entry, released)));
+    let added = Vec::from_iter(
+        added.filter(|entry| is_struct_or_enum(entry) && !is_reexport(entry, released)),
+    );
     ensure!(
         added.is_empty(),
         "once released, these types could never grow. Make each pub(crate), or export it only from the hidden module `internals`; \
@@ -48,7 +49,7 @@ pub(crate) fn compare(released: &Entries, current: &Entries) -> anyhow::Result<(
 fn is_reexport(entry: &str, released: &Entries) -> bool {
     released
         .iter()
-        .any(|old| without_modules(old) == without_modules(entry))
+        .any(|old| crate_and_unqualified_entry(old) == crate_and_unqualified_entry(entry))
 }
 
 fn path_and_shape(entry: &str) -> (&str, &str) {
@@ -56,17 +57,17 @@ fn path_and_shape(entry: &str) -> (&str, &str) {
 }
 
 /// Whether an entry is a struct or an enum. New traits and variants are always allowed.
-fn is_type(entry: &str) -> bool {
+fn is_struct_or_enum(entry: &str) -> bool {
     let (_, shape) = path_and_shape(entry);
     shape.starts_with("struct") || shape.starts_with("enum")
 }
 
-/// The library, and the name with its shape.
-fn without_modules(entry: &str) -> [Option<&str>; 2] {
+/// The first and last segment of an entry: `a::b::Point is struct` gives `a` and `Point is struct`.
+fn crate_and_unqualified_entry(entry: &str) -> [Option<&str>; 2] {
     [entry.split("::").next(), entry.rsplit("::").next()]
 }
 
-/// Says what has become of a released shape.
+/// Describes how a released shape has changed.
 fn describe_change(released: &str, current: &Entries) -> String {
     let (path, before) = path_and_shape(released);
     let mut shapes = current.iter().map(|entry| path_and_shape(entry));

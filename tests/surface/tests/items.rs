@@ -1,7 +1,7 @@
-//! Which changes to a library fail the check, with the real rustdoc.
+//! Tests, with the real rustdoc, which changes to a library fail the check.
 //!
-//! cargo builds the program of a package along with the tests only if the package has a test in
-//! this folder.
+//! This file also makes `cargo test` build the package's binary, which cargo does only for packages
+//! with an integration test.
 //!
 //! The check compares a library's public API with the listings that were recorded for earlier
 //! releases. An entry is one line of a listing. A shape is an entry with all members of an
@@ -17,7 +17,7 @@ use std::process::Command;
 use quorate_needs::Need;
 use quorate_surface::{Entries, Kind, Listings, items};
 
-const LIBRARY: &str = "
+const LIBRARY_SOURCE: &str = "
     mod old {
         #[derive(Clone, Debug)]
         pub struct Key { pub name: String, secret: u8 }
@@ -56,14 +56,14 @@ fn entries(source: &str) -> Entries {
     list_with_rustdoc(source, items::list_items).unwrap()
 }
 
-/// If it is not, the calling test is reported as skipped, with `cure` as the advice.
+/// If this returns false, the calling test is also reported as skipped.
 fn is_rustdoc_format_supported() -> bool {
     let need = Need {
         what: "a format of rustdoc that public-api reads",
         cure: "use the Rust of the job lint in .github/workflows/test.yml",
     };
     // Only the error about an unknown format names the crate `rustdoc-types`.
-    let is_unknown = list_with_rustdoc(LIBRARY, items::list_items)
+    let is_unknown = list_with_rustdoc(LIBRARY_SOURCE, items::list_items)
         .is_err_and(|error| error.to_string().contains("rustdoc-types"));
     need.is_met(!is_unknown)
 }
@@ -79,8 +79,8 @@ fn apply_replacements(source: &str, replacements: &[(&str, &str)]) -> String {
 
 /// The entries that disappear with these replacements in the source.
 fn lost_entries(replacements: &[(&str, &str)]) -> Vec<String> {
-    let changed = apply_replacements(LIBRARY, replacements);
-    entries(LIBRARY)
+    let changed = apply_replacements(LIBRARY_SOURCE, replacements);
+    entries(LIBRARY_SOURCE)
         .difference(&entries(&changed))
         .cloned()
         .collect()
@@ -147,7 +147,7 @@ fn unknown_format_error_names_the_required_version() {
     assert!(error.contains("rustdoc-types 0.999"), "{error}");
 }
 
-const TYPES: &str = "
+const TYPES_SOURCE: &str = "
     mod old {
         pub struct Point { pub x: u8, pub y: u8 }
         pub struct Id(pub u16);
@@ -162,17 +162,19 @@ const TYPES: &str = "
     // more
 ";
 
-/// Releases [`TYPES`], changes them, and lists the additions. Returns the lines of the error: first
-/// the advice, and then one line for each type.
+/// Records the shapes in [`TYPES_SOURCE`] as a release, and checks a changed copy against it.
+/// Returns the lines of the error, if any: first the advice, and then one line for each type.
 fn shape_errors(replacements: &[(&str, &str)]) -> Vec<String> {
     let shapes = |source: &str| list_with_rustdoc(source, items::list_shapes).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let listings = Listings::new(dir.path());
-    listings.release("1", Kind::Shapes, &shapes(TYPES)).unwrap();
+    listings
+        .write_release("1", Kind::Shapes, &shapes(TYPES_SOURCE))
+        .unwrap();
 
-    match listings.update(
+    match listings.write_unreleased(
         Kind::Shapes,
-        &shapes(&apply_replacements(TYPES, replacements)),
+        &shapes(&apply_replacements(TYPES_SOURCE, replacements)),
     ) {
         Ok(()) => Vec::new(),
         Err(error) => error
@@ -189,7 +191,7 @@ fn types_can_move_and_non_exhaustive_ones_can_grow() {
         return;
     }
 
-    let more = "
+    let additions = "
         pub mod again { pub use crate::Point; }
         #[doc(hidden)] pub mod internals { pub enum Internal { A } }
         #[non_exhaustive] pub enum Open { A }
@@ -203,7 +205,7 @@ fn types_can_move_and_non_exhaustive_ones_can_grow() {
         ("Closed,", "Closed, Added(u8),"),
         ("why: u8", "why: u8, added: u8"),
         ("fn visit", "const N: u8 = 0; fn added() {} fn visit"),
-        ("// more", more),
+        ("// more", additions),
     ]);
     assert!(errors.is_empty(), "{errors:#?}");
 }

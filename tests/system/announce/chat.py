@@ -1,4 +1,4 @@
-"""A chat in which each instance is a room. Usage: python -m chat PORT"""
+"""A WebSocket chat server. Each instance is one room. Usage: python -m chat PORT"""
 
 import asyncio
 import logging
@@ -7,18 +7,18 @@ import sys
 from websockets.asyncio.server import broadcast, serve
 
 
-async def talk(guest):
-    # The first message tells the guest its room, which is named after the port.
-    await guest.send(sys.argv[1])
-    async for line in guest:
-        broadcast(guest.server.connections, line)
+async def relay_messages(client):
+    # The first message tells the client its room, which is named after the port.
+    await client.send(sys.argv[1])
+    async for line in client:
+        broadcast(client.server.connections, line)
 
 
 async def main():
-    async with serve(talk, "127.0.0.1", int(sys.argv[1])) as server:
+    async with serve(relay_messages, "127.0.0.1", int(sys.argv[1])) as server:
         await server.serve_forever()
 
 
-# To this library, every health check is a failed handshake.
+# The websockets library would log each of the balancer's health checks as a failed handshake.
 logging.disable()
 asyncio.run(main())

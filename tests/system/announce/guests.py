@@ -1,6 +1,6 @@
-"""Guests of the chat. Usage: python -m guests URL
+"""WebSocket clients (guests) of a chat with three instances (rooms). Usage: python -m guests URL
 
-After each SIGUSR1, they all say something and wait until they have heard everybody in their room.
+After each SIGUSR1, every guest sends a line and waits for the lines of all guests in its room.
 """
 
 import itertools
@@ -17,23 +17,24 @@ GUESTS_PER_ROOM = 2
 GUEST_COUNT = 3 * GUESTS_PER_ROOM
 
 
-def enter():
-    """A guest, which is a connection, and its room, which is the instance that it has reached."""
+def connect_guest():
+    """Connects through the balancer. Returns the connection and the name of its room."""
     guest = connect(sys.argv[1], proxy=None, open_timeout=TIMEOUT_SECONDS, ping_interval=None)
     return guest, guest.recv(TIMEOUT_SECONDS)
 
 
 def fill_three_rooms():
-    """Two guests for each room, once the balancer knows all of them."""
+    """Connects until each room has two guests. Returns (guest, room) pairs."""
     guests = []
     while len(guests) < GUEST_COUNT:
         try:
-            guest, room = enter()
+            guest, room = connect_guest()
         except InvalidStatus:
             # The balancer has no healthy instance of the chat yet.
             time.sleep(0.05)
             continue
-        if sum(other == room for _, other in guests) < GUESTS_PER_ROOM:
+        guests_in_room = sum(other_room == room for _, other_room in guests)
+        if guests_in_room < GUESTS_PER_ROOM:
             guests.append((guest, room))
         else:
             guest.close()
@@ -52,15 +53,19 @@ def is_connected(guest):
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 guests = fill_three_rooms()
 print("all are here")
-for number in itertools.count(1):
+for round_number in itertools.count(1):
     signal.sigwait([signal.SIGUSR1])
     guests = [(guest, room) for guest, room in guests if is_connected(guest)]
-    moved = GUEST_COUNT - len(guests)
-    guests += [enter() for _ in range(moved)]
+    reconnect_count = GUEST_COUNT - len(guests)
+    guests += [connect_guest() for _ in range(reconnect_count)]
 
-    for at, (guest, _) in enumerate(guests):
-        guest.send(f"line {number} of {at}")
+    for index, (guest, _) in enumerate(guests):
+        guest.send(f"line {round_number} of {index}")
     for guest, room in guests:
-        said = {f"line {number} of {at}" for at, (_, other) in enumerate(guests) if other == room}
-        assert {guest.recv(TIMEOUT_SECONDS) for _ in said} == said
-    print(f"round {number}: {moved} had to reconnect")
+        expected_lines = {
+            f"line {round_number} of {index}"
+            for index, (_, other_room) in enumerate(guests)
+            if other_room == room
+        }
+        assert {guest.recv(TIMEOUT_SECONDS) for _ in expected_lines} == expected_lines
+    print(f"round {round_number}: {reconnect_count} had to reconnect")

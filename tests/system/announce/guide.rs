@@ -1,5 +1,5 @@
 //! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and
-//! looks at `quorate services`.
+//! checks the output of `quorate services`.
 //!
 //! An announcement is a leased key that tells balancers the address of one instance of a service.
 
@@ -17,11 +17,12 @@ fn code_blocks() -> impl Iterator<Item = &'static str> {
     let (_, section) = GUIDE
         .split_once("# Announcing a service to the balancer")
         .unwrap();
+    // Every second part lies between two fences. Its first line names the language.
     let blocks = section.split("```").skip(1).step_by(2);
     blocks.map(|block| block.split_once('\n').unwrap().1)
 }
 
-/// The cells of the rows of tables.
+/// The cells of each row, in all tables that `quorate services` has printed.
 fn table_rows(text: &str) -> Vec<Vec<&str>> {
     let rows = text.lines().filter(|line| line.starts_with("| "));
     rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
@@ -62,23 +63,24 @@ async fn guide_example_scales_to_three_instances() {
     let first_port = free_ports(3);
     let ports = [first_port, first_port + 1, first_port + 2];
 
-    let [service, start, inspect] = code_blocks()
+    let [service_code, start_commands, inspect_commands] = code_blocks()
         .take(3)
         .map(|block| replace_ports(block, ports, web_port))
         .collect::<Vec<_>>()
         .try_into()
         .unwrap();
-    assert!(service.lines().count() <= 10);
-    std::fs::write(fixture.dir().join("hello.py"), service).unwrap();
+    assert!(service_code.lines().count() <= 10);
+    std::fs::write(fixture.dir().join("hello.py"), service_code).unwrap();
 
-    // With job control, as at a prompt. A signal to the shell stands for the moment at which the
-    // reader types `kill %1`.
-    let script =
-        format!("set -m; trap 'kill %1' USR1\n{start}\nwait; wait %1; echo \"exit code $?\"; wait");
+    // `set -m` enables job control, as in an interactive shell. SIGUSR1 makes the shell run
+    // `kill %1`, which the guide tells the reader to type.
+    let script = format!(
+        "set -m; trap 'kill %1' USR1\n{start_commands}\nwait; wait %1; echo \"exit code $?\"; wait"
+    );
     let shell = fixture.spawn_script("shell", &script);
     wait_for_all_instances(web_port, "/hello", &ports).await;
 
-    let output = fixture.run_script(&inspect).await;
+    let output = fixture.run_script(&inspect_commands).await;
     let rows = table_rows(&output);
     // The header, and one row for each instance.
     assert_eq!(rows.len(), 4, "{output}");
@@ -117,6 +119,9 @@ async fn services_command_reports_unhealthy_and_invalid_announcements() {
 
     let (_app, port) = fixture.announce("--name app-1 --path /a,/b -- python -m server $port");
     fixture.wait_for_announcements(1).await;
+
+    // Add two path reservations, an unreachable instance with a misspelled field, and an invalid
+    // announcement whose key contains a terminal escape sequence.
     let unused_url = url(free_ports(1));
     fixture
         .run_script(&format!(
@@ -135,14 +140,17 @@ async fn services_command_reports_unhealthy_and_invalid_announcements() {
         (&app["name"], &app["reserved"]),
         (&json!("app"), &json!(["/a"]))
     );
-    let summary = |index: usize| {
+    let instance_fields = |index: usize| {
         ["name", "address", "paths", "healthy"].map(|field| instances[index][field].clone())
     };
     assert_eq!(
-        json!(summary(0)),
+        json!(instance_fields(0)),
         json!(["app-1", url(port), ["/a", "/b"], true])
     );
-    assert_eq!(json!(summary(1)), json!(["app-2", unused_url, [], false]));
+    assert_eq!(
+        json!(instance_fields(1)),
+        json!(["app-2", unused_url, [], false])
+    );
     let rejected = json!([{"key": "services/app/\u{1b}[2J", "reason": "the address is missing"}]);
     assert_eq!(listing["rejected"], rejected);
 

@@ -14,15 +14,15 @@ use super::rig::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
 const NODE_COUNT: usize = 1;
 
 /// Waits until the key has been written again.
-async fn wait_for_reannouncement(fixture: &AnnounceFixture, lost: &KeyValue) -> KeyValue {
+async fn wait_for_reannouncement(fixture: &AnnounceFixture, previous: &KeyValue) -> KeyValue {
     let kv = fixture
         .wait_for_keys(
             "a new announcement",
-            |kvs| matches!(kvs, [kv] if kv.mod_revision > lost.mod_revision),
+            |kvs| matches!(kvs, [kv] if kv.mod_revision > previous.mod_revision),
         )
         .await
         .remove(0);
-    assert_eq!((&kv.key, &kv.value), (&lost.key, &lost.value));
+    assert_eq!((&kv.key, &kv.value), (&previous.key, &previous.value));
     kv
 }
 
@@ -36,6 +36,7 @@ async fn a_running_server_is_announced_again_after_every_loss() {
     let _server = fixture.spawn_script("server", &format!("exec python -m server {port}"));
     let kv = fixture.wait_for_announcements(1).await.remove(0);
 
+    // The announcement is lost in three ways. First, its key is deleted.
     let delete = DeleteRangeRequest {
         key: kv.key.clone(),
         ..DeleteRangeRequest::default()
@@ -43,14 +44,17 @@ async fn a_running_server_is_announced_again_after_every_loss() {
     fixture.client.delete_range(delete).await.unwrap();
     let kv = wait_for_reannouncement(&fixture, &kv).await;
 
+    // Its lease is revoked.
     fixture.client.lease_revoke(kv.lease).await.unwrap();
     let kv = wait_for_reannouncement(&fixture, &kv).await;
 
+    // Its lease expires while `announce` is paused.
     announce.signal(Signal::STOP);
     fixture.wait_for_announcements(0).await;
     announce.signal(Signal::CONT);
     wait_for_reannouncement(&fixture, &kv).await;
 
+    // Stopping `announce` withdraws the announcement. The separately started server keeps running.
     assert!(announce.terminate(DEADLINE).await.success());
     fixture.wait_for_announcements(0).await;
     get(port, "/").await.unwrap();
@@ -63,7 +67,7 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
     };
 
     let (started_before_outage, _) = fixture.announce("-- python -m server $port");
-    let (mut leaving, _) = fixture.announce("-- python -m server $port");
+    let (mut stopped_during_outage, _) = fixture.announce("-- python -m server $port");
     let mut keep_alive = fixture.spawn_script(
         "keeper",
         "quorate lease grant 6 --id 77 && exec quorate lease keep-alive 77",
@@ -73,11 +77,15 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
     keep_alive.until_logged("keepalived").await;
     lock_holder.until_logged("name/").await;
 
+    // During the outage, servers can start and stop, and only the lock holder gives up.
     fixture.cluster.nodes[0].kill();
     let (started_during_outage, port) = fixture.announce("-- python -m server $port");
     // 143 is 128 + SIGTERM.
-    assert_eq!(leaving.terminate(DEADLINE).await.code(), Some(143));
-    assert!(leaving.log().contains("cannot withdraw"));
+    assert_eq!(
+        stopped_during_outage.terminate(DEADLINE).await.code(),
+        Some(143)
+    );
+    assert!(stopped_during_outage.log().contains("cannot withdraw"));
     started_during_outage
         .until_logged("cannot announce this instance yet")
         .await;
@@ -88,6 +96,7 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
     keep_alive.until_logged("still trying").await;
     assert_eq!(wait_for_exit_code(&mut lock_holder).await, Some(1));
 
+    // Once the store is back, renewals and announcements resume.
     let count_renewals = || keep_alive.log().matches("keepalived").count();
     let renewals_before = count_renewals();
     fixture.cluster.nodes[0].start_again();
@@ -126,7 +135,7 @@ async fn rejected_announcement_fails_without_logging_the_password() {
         )
         .await;
 
-    let start = |service: &str, variables: &str| {
+    let start_announce = |service: &str, variables: &str| {
         let port = free_ports(1);
         let script = format!(
             "{variables} exec quorate announce {service} --address {} -- sh -c 'env; exec python -m server {port}'",
@@ -139,14 +148,14 @@ async fn rejected_announcement_fails_without_logging_the_password() {
         ("app", "ETCDCTL_USER=app:hunter3", "authentication failed"),
         ("app", "", "use --user"),
     ] {
-        let (mut rejected, port) = start(service, variables);
+        let (mut rejected, port) = start_announce(service, variables);
         assert_eq!(wait_for_exit_code(&mut rejected).await, Some(1));
         assert!(rejected.log().contains(cause) && !rejected.log().contains("hunter"));
         assert!(!is_listening(port).await);
     }
 
     // The command inherits the environment, which `env` prints, but not the password.
-    let (mut app, _) = start("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
+    let (mut app, _) = start_announce("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
     app.until_logged("announced key=").await;
     assert!(app.log().contains("ETCDCTL_ENDPOINTS=") && !app.log().contains("hunter"));
 

@@ -113,6 +113,7 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     drop(lease);
     wait_for_announcements_on_last_node(&cluster, 1).await;
 
+    // Balancers that start without a quorum must still find the routes, even the expired one.
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
 
@@ -124,6 +125,7 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     }
     balancers[0].wait_for_status("/expired", 200).await;
 
+    // With a quorum, a withdrawal takes effect, but the expired announcement is still retained.
     cluster.nodes[0].start_again();
     withdraw(&client, "site").await;
     for balancer in &balancers {
@@ -137,33 +139,33 @@ async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() 
     let cluster = Launcher::new(1).start().await;
     let client = cluster.client();
     let flags = format!("--seed {} --web-routes", cluster.addresses());
-    let running = Balancer::start(cluster.dir(), &flags);
+    let started_earlier = Balancer::start(cluster.dir(), &flags);
 
-    let expiring = client.lease(SHORT_TTL_S).await.unwrap();
-    let revoked = grant_long_lease(&client).await;
-    announce(&client, "deleted", expiring.id()).await;
-    announce(&client, "revoked", revoked).await;
-    announce(&client, "expired", expiring.id()).await;
-    running.wait_for_status("/expired", 200).await;
+    let expiring_lease = client.lease(SHORT_TTL_S).await.unwrap();
+    let revoked_lease_id = grant_long_lease(&client).await;
+    announce(&client, "deleted", expiring_lease.id()).await;
+    announce(&client, "revoked", revoked_lease_id).await;
+    announce(&client, "expired", expiring_lease.id()).await;
+    started_earlier.wait_for_status("/expired", 200).await;
 
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
         alarm: AlarmType::Nospace.into(),
-        member_id: expiring.header().member_id,
+        member_id: expiring_lease.header().member_id,
     };
     client.alarm(alarm).await.unwrap();
     withdraw(&client, "deleted").await;
     // This ends the renewals. The lease expires, and the alarm would reject a new announcement.
-    drop(expiring);
-    running
+    drop(expiring_lease);
+    started_earlier
         .process
         .until_logged("retaining an expired announcement")
         .await;
-    client.lease_revoke(revoked).await.unwrap();
+    client.lease_revoke(revoked_lease_id).await.unwrap();
 
     // Only the balancer that was already running has ever had routes for the withdrawn instances.
     let started_later = Balancer::start(cluster.dir(), &flags);
-    for (balancer, withdrawn_status) in [(running, 503), (started_later, 404)] {
+    for (balancer, withdrawn_status) in [(started_earlier, 503), (started_later, 404)] {
         balancer.wait_for_status("/expired", 200).await;
         balancer.wait_for_status("/deleted", withdrawn_status).await;
         balancer.wait_for_status("/revoked", withdrawn_status).await;
@@ -221,6 +223,7 @@ async fn announcements_of_another_cluster_are_not_used() {
     announce(&cluster.client(), "first", NO_LEASE).await;
     balancer.wait_for_status("/first", 200).await;
 
+    // Now the only seed that responds belongs to another cluster.
     cluster.kill_all();
     foreign_cluster.start_all();
     announce(&foreign_cluster.client(), "foreign", NO_LEASE).await;

@@ -29,6 +29,7 @@ async fn requests_finish_before_the_command_gets_the_signal() {
     let (mut app, port) = fixture.announce("--path / --drain-timeout 1h -- python -m server $port");
     wait_for_all_instances(web_port, "/", &[port]).await;
 
+    // Signals that do not stop `announce` are forwarded to the server.
     for (signal, name) in [
         (Signal::HUP, "HUP"),
         (Signal::QUIT, "QUIT"),
@@ -47,6 +48,7 @@ async fn requests_finish_before_the_command_gets_the_signal() {
     // `announce` always waits 1 s for the balancers to learn of the withdrawal. The request takes
     // longer, which shows that it is waited for too.
     tokio::time::sleep(Duration::from_secs(2)).await;
+    // The server responds to `/slow` once this file exists.
     std::fs::write(fixture.dir().join("finish"), "").unwrap();
     assert_eq!(slow_request.await.unwrap(), Ok(port.to_string()));
     assert_eq!(wait_for_exit_code(&mut app).await, Some(130));
@@ -83,12 +85,14 @@ async fn port_is_released_after_stop_crash_and_kill() {
         return;
     };
 
+    // `announce` is stopped gracefully.
     let (mut stopped, port) = fixture.announce(WRAPPED_SERVER);
     fixture.wait_for_announcements(1).await;
     assert_eq!(stopped.terminate(DEADLINE).await.code(), Some(143));
     assert!(!is_listening(port).await);
     fixture.wait_for_announcements(0).await;
 
+    // The wrapper script is killed, which would orphan its server.
     let (mut crashed, port) = fixture.announce(WRAPPED_SERVER);
     fixture.wait_for_announcements(1).await;
     fixture.run_script("kill -KILL $(cat wrapper)").await;
@@ -96,6 +100,7 @@ async fn port_is_released_after_stop_crash_and_kill() {
     assert!(crashed.log().contains("withdrew") && !is_listening(port).await);
     fixture.wait_for_announcements(0).await;
 
+    // `announce` itself is killed.
     let (mut killed, port) = fixture.announce(WRAPPED_SERVER);
     fixture.wait_for_announcements(1).await;
     killed.kill();
@@ -117,6 +122,7 @@ async fn a_command_is_announced_only_once_it_is_healthy() {
     app.until_logged("not announced yet").await;
     fixture.wait_for_announcements(0).await;
 
+    // The server passes the health check `/ready` once this file exists.
     std::fs::write(fixture.dir().join("ready"), "").unwrap();
     fixture.wait_for_announcements(1).await;
 }
@@ -131,6 +137,8 @@ async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
         "quorate announce app --address 127.0.0.1:{}",
         quorate_harness::free_ports(1)
     );
+    // The child gets stdin and its exact arguments, and ignores SIGHUP under `nohup`. The last two
+    // commands print the exit codes of failed starts.
     let script = format!(
         r#"unset QUORATE_EXIT_WITH_PARENT
         echo input | {announce} -- sh -c 'cat; echo "$@"' sh '"a' --path ' b' 2>/dev/null

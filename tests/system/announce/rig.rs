@@ -1,4 +1,5 @@
-//! A store, and the programs that announce themselves in it.
+//! The fixture of the `quorate announce` tests: a cluster, and helpers that start servers and
+//! balancers for it.
 //!
 //! An announcement is a leased key that tells balancers the address of one instance of a service.
 
@@ -48,8 +49,8 @@ impl AnnounceFixture {
         self.cluster.dir()
     }
 
-    /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the
-    /// store.
+    /// Starts a bash script in the folder of the test, with `quorate` and the Python programs on
+    /// its paths, and the cluster in `ETCDCTL_ENDPOINTS`.
     pub(super) fn spawn_script(&self, name: &str, script: &str) -> Process {
         let quoted = |path: &Path| kv_process::shell::word(path);
         let script = format!(
@@ -77,8 +78,8 @@ impl AnnounceFixture {
         process.log()
     }
 
-    /// Runs `quorate announce` for the service `app` on a new port, which `extra_args` knows as
-    /// `$port`.
+    /// Runs `quorate announce` for the service `app` on a new port, and returns the process and
+    /// the port. `extra_args` can refer to the port as `$port`.
     pub(super) fn announce(&self, extra_args: &str) -> (Process, u16) {
         self.announce_as("app", extra_args)
     }
@@ -106,12 +107,13 @@ impl AnnounceFixture {
         (self.spawn_script("balancer", &script), port)
     }
 
-    /// Waits until there are so many keys below `services/`, and returns them.
+    /// Waits until there are exactly `count` keys below `services/`, and returns them.
     pub(super) async fn wait_for_announcements(&self, count: usize) -> Vec<KeyValue> {
         self.wait_for_keys(&format!("{count} announcements"), |kvs| kvs.len() == count)
             .await
     }
 
+    /// Waits until the keys below `services/` satisfy `predicate`, and returns them.
     pub(super) async fn wait_for_keys(
         &self,
         description: &str,

@@ -31,10 +31,13 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+def print_signal_name(number, _frame):
+    # Unlike print(), os.write() is safe in a signal handler.
+    os.write(sys.stdout.fileno(), f"got {signal.Signals(number).name}\n".encode())
+
+
 # SIGINT ends the process at once, instead of raising KeyboardInterrupt.
 signal.signal(signal.SIGINT, signal.SIG_DFL)
-for passed_on in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(
-        passed_on, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\n".encode())
-    )
+for forwarded_signal in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(forwarded_signal, print_signal_name)
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -94,7 +94,7 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     let (_balancer, web_port) = fixture.start_balancer();
     let mut sites = [(); 3].map(|()| fixture.announce_as("site", SITE_ARGS));
     let mut chats = [(); 3].map(|()| fixture.announce_as("chat", CHAT_ARGS));
-    let ports = [0, 1, 2].map(|index| sites[index].1);
+    let ports = sites.each_ref().map(|(_, port)| *port);
     wait_for_all_instances(web_port, "/site", &ports).await;
 
     let chat_clients = fixture.spawn_script(
@@ -102,6 +102,8 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
         &format!("exec python -m guests ws://127.0.0.1:{web_port}/chat"),
     );
     chat_clients.until_logged("all are here").await;
+    // In a round, all chat clients exchange messages, and report how many had lost their
+    // connections.
     let run_chat_round = async |expected: &str| {
         chat_clients.signal(Signal::USR1);
         chat_clients.until_logged(expected).await;
@@ -111,9 +113,11 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     // A balancer cannot repeat a POST, so these show that an orderly stop interrupts no request.
     let writers = SiteLoad::start(web_port, &reqwest::Method::POST);
     writers.assert_no_failures().await;
-    assert!(sites[0].0.terminate(DEADLINE).await.success());
-    sites[0].0.start_again();
+    let (first_site, _) = &mut sites[0];
+    assert!(first_site.terminate(DEADLINE).await.success());
+    first_site.start_again();
 
+    // The loss of the store's leader affects neither requests nor chat connections.
     let leader = fixture.cluster.leader().await;
     fixture.cluster.nodes[leader].kill();
     wait_for_all_instances(web_port, "/site", &ports).await;
@@ -121,6 +125,7 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     drop(writers);
     run_chat_round("round 1: 0 had to reconnect").await;
 
+    // After a crash, GET requests are retried, and the two clients of that chat instance reconnect.
     for (announce, port) in [&mut sites[1], &mut chats[1]] {
         crash_instance(&fixture, announce, *port).await;
     }
@@ -129,7 +134,8 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
 
     // Two of the six instances have crashed.
     fixture.wait_for_announcements(4).await;
-    sites[1].0.start_again();
+    let (crashed_site, _) = &mut sites[1];
+    crashed_site.start_again();
     wait_for_all_instances(web_port, "/site", &ports).await;
     readers.assert_no_failures().await;
     run_chat_round("round 3: 0 had to reconnect").await;

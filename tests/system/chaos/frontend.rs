@@ -4,11 +4,17 @@ use quorate_harness::{Execute, quorate};
 
 use super::{assert_chaos_passes, output_dir};
 
-/// The output of a run, and how often the web apps have started and have stopped gracefully. A run
-/// begins with two web apps, so a third start is a restart.
 struct FaultRun {
     output: String,
-    starts_and_stops: [usize; 2],
+    web_apps: WebAppEvents,
+}
+
+/// How often the web apps have started and stopped. A run begins with two web apps, so a third
+/// start is a restart.
+#[derive(Debug, PartialEq)]
+struct WebAppEvents {
+    starts: usize,
+    graceful_stops: usize,
 }
 
 /// Injects a fault once, in a run that must pass.
@@ -29,23 +35,44 @@ fn inject_fault(fault: &str) -> FaultRun {
 
     FaultRun {
         output: run.output,
-        starts_and_stops: [" serving ", " stopped\n"].map(|event| logs.matches(event).count()),
+        web_apps: WebAppEvents {
+            starts: logs.matches(" serving ").count(),
+            graceful_stops: logs.matches(" stopped\n").count(),
+        },
     }
 }
 
 #[test]
 fn killed_web_app_is_restarted() {
-    assert_eq!(inject_fault("kill-webapp").starts_and_stops, [3, 0]);
+    assert_eq!(
+        inject_fault("kill-webapp").web_apps,
+        WebAppEvents {
+            starts: 3,
+            graceful_stops: 0
+        }
+    );
 }
 
 #[test]
 fn paused_web_app_resumes_without_a_restart() {
-    assert_eq!(inject_fault("pause-webapp").starts_and_stops, [2, 0]);
+    assert_eq!(
+        inject_fault("pause-webapp").web_apps,
+        WebAppEvents {
+            starts: 2,
+            graceful_stops: 0
+        }
+    );
 }
 
 #[test]
 fn removed_web_app_stops_gracefully() {
-    assert_eq!(inject_fault("remove-webapp").starts_and_stops, [3, 1]);
+    assert_eq!(
+        inject_fault("remove-webapp").web_apps,
+        WebAppEvents {
+            starts: 3,
+            graceful_stops: 1
+        }
+    );
 }
 
 #[test]
@@ -53,7 +80,13 @@ fn killed_balancer_causes_downtime_but_no_web_app_restart() {
     let run = inject_fault("kill-balancer");
     let (_, downtime) = run.output.split_once("site closed for ").unwrap();
     assert!(!downtime.starts_with("0.0 s"), "{}", run.output);
-    assert_eq!(run.starts_and_stops, [2, 0]);
+    assert_eq!(
+        run.web_apps,
+        WebAppEvents {
+            starts: 2,
+            graceful_stops: 0
+        }
+    );
 }
 
 #[test]

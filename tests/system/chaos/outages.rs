@@ -1,4 +1,4 @@
-//! The short form of `scripts/chaos/outages`.
+//! A short run of `scripts/chaos/outages`, which checks that a cluster survives lasting faults.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 
 /// Whether this machine can run the script. If not, the test is reported as skipped.
-fn has_namespaces() -> bool {
+fn can_run_script() -> bool {
     let need = Need {
         what: "root, network namespaces with a tun device, and Python",
         cure: "install the Debian packages python3 and iproute2, and run as root, outside of containers",
@@ -25,7 +25,7 @@ fn has_namespaces() -> bool {
 
 #[test]
 fn leader_behind_a_faulty_link_is_replaced() {
-    if !has_namespaces() {
+    if !can_run_script() {
         return;
     }
 
@@ -35,8 +35,8 @@ fn leader_behind_a_faulty_link_is_replaced() {
         "/scripts/chaos/outages"
     ))
     .env("QUORATE_BINARY", quorate_path())
-    // The fault `mtu` drops large packets.
-    // The simulation checks the timing. Here, other tests keep the machine busy.
+    // The fault `mtu` drops large packets. `--untimed` skips the checks of timing, because other
+    // tests keep the machine busy. The simulation covers those.
     .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
     .arg(out.path())
     .run();

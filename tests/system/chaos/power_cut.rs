@@ -9,7 +9,7 @@ use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 use serde_json::Value;
 
-/// A `Need` is a prerequisite of a test, and its `cure` says how to meet it.
+/// Whether this machine can run the script. If not, the test is reported as skipped.
 fn can_cut_power() -> bool {
     let need = Need {
         what: "root, a loop device and Python",
@@ -26,8 +26,8 @@ fn can_cut_power() -> bool {
     need.is_met(rustix::process::geteuid().is_root() && is_supported)
 }
 
-/// Returns the verdict of a run that must exit with `code`.
-fn run_power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
+/// Runs the script with `program` as the node, and returns the contents of its `verdict.json`.
+fn run_power_cut(program: &Path, out: &Path, rounds: &str, expected_exit_code: i32) -> Value {
     let output = Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/chaos/power-cut"
@@ -40,7 +40,7 @@ fn run_power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
 
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
-    assert_eq!(output.status.code(), Some(code));
+    assert_eq!(output.status.code(), Some(expected_exit_code));
     serde_json::from_slice(&fs::read(out.join("verdict.json")).unwrap()).unwrap()
 }
 
@@ -51,9 +51,15 @@ fn power_cuts_lose_nothing_on_one_node_and_on_three() {
     }
 
     let mut out = tempfile::tempdir().unwrap();
-    // The evidence of a failure may be hard to get again.
+    let (rounds, expected_exit_code) = ("9", 0);
+    // Keep the files if the run fails, because the failure may be hard to reproduce.
     out.disable_cleanup(true);
-    let verdict = run_power_cut(Path::new(quorate_path()), out.path(), "9", 0);
+    let verdict = run_power_cut(
+        Path::new(quorate_path()),
+        out.path(),
+        rounds,
+        expected_exit_code,
+    );
     out.disable_cleanup(false);
 
     assert_eq!(verdict["cuts"], 9);
@@ -80,7 +86,8 @@ exec "{quorate}" "$@"
     fs::set_permissions(&wiping_wrapper, PermissionsExt::from_mode(0o755)).unwrap();
 
     let out = dir.path().join("out");
-    let verdict = run_power_cut(&wiping_wrapper, &out, "1", 1);
+    let (rounds, expected_exit_code) = ("1", 1);
+    let verdict = run_power_cut(&wiping_wrapper, &out, rounds, expected_exit_code);
     assert!(
         verdict["reason"]
             .as_str()

@@ -10,7 +10,7 @@ use quorate_needs::Need;
 
 #[test]
 fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
-    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
+    // If Python is missing, the test is reported as skipped.
     let need = Need {
         what: "Python",
         cure: "install the Debian package python3",

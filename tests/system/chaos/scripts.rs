@@ -1,5 +1,5 @@
-//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names, and
-//! the help of the scripts.
+//! Tests the help of the scripts in `scripts/chaos`, and which binary `scripts/chaos/run` chooses.
+//! The latter runs in a fake source tree, whose binaries only print their directories.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,26 +11,28 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_harness::{Execute, quorate_path};
 
 const SOURCE: &str = "crates/chaos/src/lib.rs";
+/// A modification time before that of every fake build.
+const OLD_MTIME_S: u64 = 1;
 
-/// Writes an executable file that was last changed at this time.
-fn write_executable(path: &Path, text: &str, unix_s: u64) {
+/// Writes an executable file with this modification time, in seconds since the Unix epoch.
+fn write_executable(path: &Path, text: &str, mtime_s: u64) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
     fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     File::open(path)
         .unwrap()
-        .set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
+        .set_modified(UNIX_EPOCH + Duration::from_secs(mtime_s))
         .unwrap();
 }
 
 /// Writes a `quorate` that prints `dir` and its arguments, and the `.d` file in which cargo would
 /// list its sources.
-fn write_fake_build(root: &Path, dir: &str, unix_s: u64) {
+fn write_fake_build(root: &Path, dir: &str, mtime_s: u64) {
     let program = root.join(dir).join("quorate");
-    write_executable(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), unix_s);
+    write_executable(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), mtime_s);
     let escaped = |path: &Path| path.to_str().unwrap().replace(' ', "\\ ");
     let rule = format!("{}: {}\n", escaped(&program), escaped(&root.join(SOURCE)));
-    write_executable(&program.with_extension("d"), &rule, unix_s);
+    write_executable(&program.with_extension("d"), &rule, mtime_s);
 }
 
 #[test]
@@ -38,14 +40,18 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let root = &dir.path().canonicalize().unwrap().join("Ada's tree");
     let script = root.join("scripts/chaos/run");
-    write_executable(&script, include_str!("../../../scripts/chaos/run"), 1);
+    write_executable(
+        &script,
+        include_str!("../../../scripts/chaos/run"),
+        OLD_MTIME_S,
+    );
     write_executable(
         &root.join("scripts/build"),
         "#!/bin/sh\necho new/quorate",
-        1,
+        OLD_MTIME_S,
     );
     for file in [SOURCE, "Cargo.toml", "Cargo.lock"] {
-        write_executable(&root.join(file), "", 1);
+        write_executable(&root.join(file), "", OLD_MTIME_S);
     }
 
     let run = |variables: &[(&str, &str)]| {
@@ -70,30 +76,39 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
 
     // The script prefers release to dist to debug, however old they are. Without any of them, it
     // runs `scripts/build`, which names `new`.
-    for (dir, unix_s) in [
+    for (dir, mtime_s) in [
         ("new", 50),
         ("target/debug", 40),
         ("target/dist", 30),
         ("target/release", 20),
     ] {
-        write_fake_build(root, dir, unix_s);
+        write_fake_build(root, dir, mtime_s);
         assert_chooses(dir, &[]);
     }
 
-    write_fake_build(root, "other/debug", 20);
+    // Environment variables override that choice.
+    let mtime_s = 20;
+    write_fake_build(root, "other/debug", mtime_s);
     assert_chooses("other/debug", &[("CARGO_TARGET_DIR", "other")]);
     assert_chooses("other/debug", &[("QUORATE_BINARY", "other/debug/quorate")]);
     assert_chooses("other/debug", &[("QUORATE", "other/debug/quorate")]);
 
     // A build is skipped if one of its sources is newer, or is gone.
-    write_executable(&root.join(SOURCE), "", 25);
+    let newer_than_release_s = 25;
+    write_executable(&root.join(SOURCE), "", newer_than_release_s);
     assert_chooses("target/dist", &[]);
-    write_executable(&root.join("Cargo.lock"), "", 35);
+    let newer_than_dist_s = 35;
+    write_executable(&root.join("Cargo.lock"), "", newer_than_dist_s);
     assert_chooses("target/debug", &[]);
     fs::remove_file(root.join(SOURCE)).unwrap();
     assert_chooses("new", &[]);
 
-    write_executable(&root.join("scripts/build"), "#!/bin/sh\nexit 1", 1);
+    // If the build fails, so does the script.
+    write_executable(
+        &root.join("scripts/build"),
+        "#!/bin/sh\nexit 1",
+        OLD_MTIME_S,
+    );
     assert_eq!(run(&[]).status.code(), Some(2));
 }
 
@@ -103,6 +118,7 @@ fn the_help_of_each_script_describes_its_own_fault() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos")).unwrap() {
         let script = entry.unwrap().path();
         let name = script.file_name().unwrap().to_str().unwrap();
+        // The shell scripts other than `run` are wrappers, each for one fault of `quorate chaos`.
         let is_wrapper = name != "run"
             && fs::read_to_string(&script)
                 .unwrap()

@@ -18,9 +18,9 @@ use super::{ChaosRun, output_dir, run_chaos};
 use crate::demo::{Demo, PORT_COUNT};
 use faulty_site::SiteBug;
 
-/// Runs on a site with these bugs. Exactly one check must fail for each of the explanations,
-/// also with `--again`.
-fn assert_chaos_detects(bugs: &'static [SiteBug], explanations: &[&str]) -> ChaosRun {
+/// Runs `quorate chaos` on a site with these bugs. It must report exactly one violation for each
+/// of the expected texts, and so must `--again`.
+fn assert_chaos_detects(bugs: &'static [SiteBug], expected_violations: &[&str]) -> ChaosRun {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _context = runtime.enter();
     let dir = tempfile::tempdir().unwrap();
@@ -49,11 +49,11 @@ fn assert_chaos_detects(bugs: &'static [SiteBug], explanations: &[&str]) -> Chao
         assert_eq!(code, Some(1), "{output}");
         assert_eq!(
             output.matches("VIOLATION ").count(),
-            explanations.len(),
+            expected_violations.len(),
             "{output}"
         );
-        for explanation in explanations {
-            assert!(output.contains(explanation), "{explanation}: {output}");
+        for violation in expected_violations {
+            assert!(output.contains(violation), "{violation}: {output}");
         }
     }
     assert!(run.report.contains("<h1>FAILED"));
@@ -97,7 +97,10 @@ fn wrong_confirmations_and_incomplete_lists_are_found() {
 
 #[test]
 fn broken_form_fails_the_run() {
-    let run = assert_chaos_detects(&[SiteBug::DeadForm], &["opening the form returned 500"]);
+    let run = assert_chaos_detects(
+        &[SiteBug::FormReturnsError],
+        &["opening the form returned 500"],
+    );
     assert!(
         run.output.contains("\n0 names confirmed, "),
         "{}",
@@ -148,8 +151,8 @@ async fn an_interrupted_run_removes_only_its_own_names() {
     assert!(demo.wait_for_exit().await.success());
 }
 
-/// Starts a run on the demo, does something during its first fault, and presses Ctrl-C. Returns the
-/// output.
+/// Starts a run on the demo, awaits `during_fault` during its first fault, and then sends SIGINT.
+/// Returns the output.
 async fn run_and_interrupt(dir: &Path, during_fault: impl Future) -> String {
     let mut run = tokio::process::Command::new(quorate_path())
         .args([

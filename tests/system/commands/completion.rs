@@ -6,8 +6,9 @@ use quorate_harness::Execute;
 
 use super::command_with_arg0;
 
-/// Calls the registered function as bash does for a Tab after the last argument.
-const PRESS_TAB: &str = r#"
+/// Calls the registered completion function as bash does for a Tab after the last argument, and
+/// prints the suggestions.
+const PRESS_TAB_SCRIPT: &str = r#"
 COMP_WORDS=("$@")
 COMP_CWORD=$(($# - 1))
 pattern='-F ([^ ]+)'
@@ -49,7 +50,7 @@ fn bash_completes_commands_flags_and_values() {
         let offered = Command::new("bash")
             .arg("-s")
             .args(program.split(' ').chain(typed.split(' ')))
-            .run_with_input((script + PRESS_TAB).as_bytes())
+            .run_with_input((script + PRESS_TAB_SCRIPT).as_bytes())
             .assert_success();
         assert_eq!(offered.trim(), expected, "{program} {typed}");
     }

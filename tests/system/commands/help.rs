@@ -60,7 +60,7 @@ fn commands_refer_to_the_global_options() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn help_examples_succeed() {
     let cluster = Launcher::new(1).start().await;
-    let client = |line: &str| {
+    let client_command = |line: &str| {
         let mut command = command_with_arg0(line);
         command.args(["--endpoints", &cluster.endpoints(), "--command-timeout=90s"]);
         command
@@ -70,15 +70,15 @@ async fn help_examples_succeed() {
     let (_, rest) = text.split_once("Examples:\n").unwrap();
     let examples = rest.lines().take_while(|line| !line.is_empty());
     let outputs: Vec<_> = examples
-        .map(|line| client(line).run().assert_success())
+        .map(|line| client_command(line).run().assert_success())
         .collect();
     assert_eq!(outputs.len(), 3);
     assert_eq!(outputs[..2], ["OK\n", "hello\n"]);
     assert!(outputs[2].contains("created greeting"), "{outputs:?}");
 
-    // A variable with stray whitespace is trimmed and passed on as a flag. That `--write-out` must
-    // not collide with its alias `-o`.
-    let json = client("kv-client get greeting -o json")
+    // The client trims stray whitespace from a variable, and passes its value on as a flag. The
+    // resulting `--write-out` must not conflict with `-o`, which is an alias of the same flag.
+    let json = client_command("kv-client get greeting -o json")
         .env("ETCDCTL_WRITE_OUT", "fields\r")
         .run()
         .assert_success();
@@ -87,7 +87,8 @@ async fn help_examples_succeed() {
 
 #[test]
 fn every_parser_makes_safe_suggestions() {
-    for (line, expected, dangerous) in [
+    // The error for a mistyped command line must not suggest a destructive command or flag.
+    for (line, expected, unsafe_suggestion) in [
         ("kv-client remove k", "'kv-client del --help'", "recover"),
         ("quorate remove k", "'quorate del --help'", "recover"),
         (
@@ -105,6 +106,6 @@ fn every_parser_makes_safe_suggestions() {
     ] {
         let output = command_with_arg0(line).run();
         output.assert_failure(2, expected);
-        assert!(!output.text().contains(dangerous), "{output:?}");
+        assert!(!output.text().contains(unsafe_suggestion), "{output:?}");
     }
 }

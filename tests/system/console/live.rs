@@ -1,22 +1,22 @@
-//! The console for somebody who uses a keyboard or a screen reader, has a wrong clock, or watches a
+//! The console for a user who uses a keyboard or a screen reader, has a wrong clock, or watches a
 //! cluster with a long history.
 
 use quorate_browser::{ENTER, TAB};
 use quorate_harness::{eventually, put};
 use serde_json::json;
 
-use super::{ARROW_UP, ConsoleFixture, FOCUSED_LABEL, write_folders};
+use super::{ARROW_UP, ConsoleFixture, FOCUSED_LABEL_SCRIPT, click, write_keys_in_folders};
 
 const END_KEY: &str = "\u{e010}";
 
 /// The browser's clock is a day ahead, and gains another hour whenever it is read.
-const WRONG_CLOCK: &str = "
+const FAKE_WRONG_CLOCK: &str = "
     let wrong = Date.now() + 86_400_000;
     Date.now = () => (wrong += 3_600_000);";
 
 /// Gives the cluster 50 minutes of load, a backup from ten minutes ago, long names, and terms of
 /// many lengths.
-const LONG_HISTORY: &str = "
+const FAKE_LONG_HISTORY: &str = "
     const send = window.fetch;
     const load = [{ age_ms: 3_000_000, writes_per_s: 3500, reads_per_s: 0 }];
     window.fetch = async (path, options) => (path === '/v1/cluster/load' ? Response.json(load) : send(path, options));
@@ -34,9 +34,9 @@ const LONG_HISTORY: &str = "
         return report;
     };";
 
-/// Whether any term is labelled, and the visible labels of terms and nodes that are wider than
-/// their shapes.
-const CLIPPED_LABELS: &str = "
+/// Returns a pair: whether any Raft term has a visible label, and the labels of terms and nodes
+/// that are wider than their shapes.
+const CLIPPED_LABELS_SCRIPT: &str = "
     const box = (element) => element.getBoundingClientRect();
     const shape = (label) => box(label.parentNode.querySelector('circle') ?? label.parentNode);
     const terms = [...document.querySelectorAll('.terms small')].filter((label) => box(label).top < shape(label).bottom - 1);
@@ -44,11 +44,11 @@ const CLIPPED_LABELS: &str = "
     const cut = labels.filter((label) => box(label).left < shape(label).left || box(label).right > shape(label).right);
     return [terms.length > 0, cut.map((label) => label.textContent)]";
 
-const AXIS_LABELS: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
+const AXIS_LABELS_SCRIPT: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
 
-/// Whether screen readers announce changes to the cluster's health, and to the checker's running
-/// count.
-const LIVE_REGIONS: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
+/// Returns a pair: whether screen readers announce changes to the cluster's health, and whether
+/// they announce changes to the running count of the demo's consistency checker.
+const LIVE_REGIONS_SCRIPT: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_history_is_readable_despite_a_wrong_clock() {
@@ -60,17 +60,17 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
     let with_tour = true;
     let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
-    assert_eq!(browser.run(LIVE_REGIONS).await, json!([true, false]));
+    assert_eq!(browser.run(LIVE_REGIONS_SCRIPT).await, json!([true, false]));
 
-    browser.add_init_script(WRONG_CLOCK).await;
-    browser.add_init_script(LONG_HISTORY).await;
-    // Another page, so that the console is loaded again.
+    browser.add_init_script(FAKE_WRONG_CLOCK).await;
+    browser.add_init_script(FAKE_LONG_HISTORY).await;
+    // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
 
     console
         .wait_for_value(
-            AXIS_LABELS,
+            AXIS_LABELS_SCRIPT,
             json!("4,000/s|2,000/s|0|60 min ago|30 min ago|now"),
         )
         .await;
@@ -86,7 +86,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
     for width in [1280, 390] {
         browser.resize(width, 800).await;
         console
-            .wait_for_value(CLIPPED_LABELS, json!([true, []]))
+            .wait_for_value(CLIPPED_LABELS_SCRIPT, json!([true, []]))
             .await;
     }
 
@@ -105,7 +105,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     let client = console.client();
-    write_folders(&client, 150).await;
+    write_keys_in_folders(&client, 150).await;
     // This key is the last row but one, before the folder `0000149/`.
     let key = "many/0000148a";
     put(&client, key, "").await.unwrap();
@@ -117,14 +117,12 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
         .wait_for_element("//button[.='Disable editing']")
         .await;
     browser.wait_for_element("//a[.='0000149/']").await;
-    browser
-        .act("//label[normalize-space()='Live']", "click", json!({}))
-        .await;
+    click(browser, "//label[normalize-space()='Live']").await;
 
     // The whole list is a single stop for the Tab key.
     browser.tab_to("0000000/").await;
     browser.type_keys(TAB).await;
-    assert_eq!(browser.run(FOCUSED_LABEL).await, "Live changes");
+    assert_eq!(browser.run(FOCUSED_LABEL_SCRIPT).await, "Live changes");
     browser
         .run("document.querySelector('.tree a').focus()")
         .await;
@@ -132,13 +130,13 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
         .type_keys(&format!("{END_KEY}{ARROW_UP}{ENTER}"))
         .await;
     console
-        .wait_for_value(FOCUSED_LABEL, json!("many/0000148a"))
+        .wait_for_value(FOCUSED_LABEL_SCRIPT, json!("many/0000148a"))
         .await;
     browser.type_keys(&TAB.repeat(2)).await;
-    assert_eq!(browser.run(FOCUSED_LABEL).await, "Delete");
+    assert_eq!(browser.run(FOCUSED_LABEL_SCRIPT).await, "Delete");
 
-    // A change replaces the button. The page does not say when its watch has begun, so the write is
-    // repeated.
+    // A write to the key replaces the focused button, and the new one must get the focus. The page
+    // does not say when its watch has begun, so the write is repeated.
     browser.run("window.before = document.activeElement").await;
     eventually("the change", || async {
         put(&client, key, "").await.unwrap();
@@ -148,7 +146,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
             .ok_or_else(|| "the page does not show it".to_owned())
     })
     .await;
-    assert_eq!(browser.run(FOCUSED_LABEL).await, "Delete");
+    assert_eq!(browser.run(FOCUSED_LABEL_SCRIPT).await, "Delete");
     put(&client, key, "final").await.unwrap();
     browser
         .wait_for_element("//div[@class='viewer']/pre[.='final']")
@@ -161,7 +159,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     browser.type_keys(ENTER).await;
     browser.wait_for_text("This key no longer exists").await;
     console
-        .wait_for_value(FOCUSED_LABEL, json!("Details"))
+        .wait_for_value(FOCUSED_LABEL_SCRIPT, json!("Details"))
         .await;
     console.stop().await;
 }

@@ -6,27 +6,30 @@ use kv_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserGrantRoleRequest, PutRe
 use quorate_harness::put_request;
 use serde_json::json;
 
-use super::{ConsoleFixture, ROW_NAMES, enable_auth};
+use super::{ConsoleFixture, ROW_NAMES_SCRIPT, enable_auth};
 
-const ROWS: &str =
+const KEY_ROWS_SCRIPT: &str =
     "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";
-const VISIBLE_ERROR_COUNT: &str = "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
+const VISIBLE_ERROR_COUNT_SCRIPT: &str = "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
 /// Too large for a number in JavaScript.
-const LEASE: i64 = 0x7fff_ffff_ffff_fff1;
+const LARGE_LEASE_ID: i64 = 0x7fff_ffff_ffff_fff1;
+const INBOX_LEASE_ID: i64 = 2;
+const NO_LEASE: i64 = 0;
+const LEASE_TTL_S: i64 = 3600;
 
 async fn write_keys(root: &Client) {
-    for id in [LEASE, 2] {
-        root.lease_grant(3600, id).await.unwrap();
+    for id in [LARGE_LEASE_ID, INBOX_LEASE_ID] {
+        root.lease_grant(LEASE_TTL_S, id).await.unwrap();
     }
 
     for (key, lease) in [
-        ("app/web/lock/7ffffffffffffff1", LEASE),
-        ("app/secret", LEASE),
-        ("inbox", 2),
-        ("motd", 0),
-        ("x/1", 0),
-        ("x/2", 0),
-        ("z", 0),
+        ("app/web/lock/7ffffffffffffff1", LARGE_LEASE_ID),
+        ("app/secret", LARGE_LEASE_ID),
+        ("inbox", INBOX_LEASE_ID),
+        ("motd", NO_LEASE),
+        ("x/1", NO_LEASE),
+        ("x/2", NO_LEASE),
+        ("z", NO_LEASE),
     ] {
         root.put(PutRequest {
             lease,
@@ -75,7 +78,7 @@ async fn pages_show_what_a_restricted_user_may_read() {
     let browser = &console.browser;
     browser.go("about:blank").await;
     enable_auth(&console.client(), &["root"], &["bob"]).await;
-    let root = console.client_with(Some(Credentials::new("root", Some("secret"))));
+    let root = console.client_with_credentials(Some(Credentials::new("root", Some("secret"))));
     write_keys(&root).await;
     grant_permissions(&root).await;
 
@@ -84,27 +87,29 @@ async fn pages_show_what_a_restricted_user_may_read() {
     browser.go(&console.url("keys")).await;
     console.log_in("bob", "secret").await;
     console
-        .wait_for_value(ROWS, json!(["app/", "motd", "x/", "z"]))
+        .wait_for_value(KEY_ROWS_SCRIPT, json!(["app/", "motd", "x/", "z"]))
         .await;
-    assert_eq!(browser.run(VISIBLE_ERROR_COUNT).await, 0);
+    assert_eq!(browser.run(VISIBLE_ERROR_COUNT_SCRIPT).await, 0);
 
     browser.press("app/").await;
-    console.wait_for_value(ROWS, json!(["web/"])).await;
+    console
+        .wait_for_value(KEY_ROWS_SCRIPT, json!(["web/"]))
+        .await;
     browser.press("web/").await;
     browser.press("lock/7ffffffffffffff1").await;
     browser.wait_for_text("lease 7ffffffffffffff1: ").await;
 
-    // Lease 2 is not listed, because its only key is `inbox`.
+    // The lease of `inbox` is not listed, because Bob may read none of its keys.
     browser.press("Leases & locks").await;
     console
-        .wait_for_value(ROW_NAMES, json!(["7ffffffffffffff1"]))
+        .wait_for_value(ROW_NAMES_SCRIPT, json!(["7ffffffffffffff1"]))
         .await;
     browser.wait_for_text("worker has held it for").await;
-    assert_eq!(browser.run(VISIBLE_ERROR_COUNT).await, 0);
+    assert_eq!(browser.run(VISIBLE_ERROR_COUNT_SCRIPT).await, 0);
 
     browser.press("Users").await;
     console
-        .wait_for_value(ROW_NAMES, json!(["bob", "web"]))
+        .wait_for_value(ROW_NAMES_SCRIPT, json!(["bob", "web"]))
         .await;
     console.stop().await;
 }

@@ -3,13 +3,14 @@
 use quorate_harness::put;
 use serde_json::json;
 
-use super::ConsoleFixture;
+use super::{ConsoleFixture, click};
 
-/// The address, the highlighted row and the value.
-const SELECTION: &str = "const text = (part) => document.querySelector(part)?.textContent;
+/// Returns the URL's fragment, the text of the highlighted row, and the displayed value.
+const SELECTION_SCRIPT: &str = "const text = (part) => document.querySelector(part)?.textContent;
     return [location.hash, text('.tree [aria-current]'), text('.viewer pre')]";
 
-/// Each key with the address of its folder, its row and its own address.
+/// Each case is a key, the URL path of its folder, the text of its row, and its own URL path.
+/// The text of the row is also stored as the key's value.
 const KEYS: [(&[u8], &str, &str, &str); 5] = [
     (b"app/color", "app/", "color", "app/color"),
     (b"app/", "app/", "(empty name)", "app/?key=app/"),
@@ -39,23 +40,22 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
     for (_, folder, row, address) in KEYS {
         let selected = json!([format!("#/keys/{address}"), row, row]);
         browser.go(&console.url(&format!("keys/{folder}"))).await;
-        browser
-            .act(
-                &format!("//button[@class='key'][.='{row}']"),
-                "click",
-                json!({}),
-            )
+        click(browser, &format!("//button[@class='key'][.='{row}']")).await;
+        console
+            .wait_for_value(SELECTION_SCRIPT, selected.clone())
             .await;
-        console.wait_for_value(SELECTION, selected.clone()).await;
 
         browser.run("history.back()").await;
         console
-            .wait_for_value(SELECTION, json!([format!("#/keys/{folder}"), null, null]))
+            .wait_for_value(
+                SELECTION_SCRIPT,
+                json!([format!("#/keys/{folder}"), null, null]),
+            )
             .await;
 
         browser.go("about:blank").await;
         browser.go(&console.url(&format!("keys/{address}"))).await;
-        console.wait_for_value(SELECTION, selected).await;
+        console.wait_for_value(SELECTION_SCRIPT, selected).await;
     }
     console.stop().await;
 }

@@ -1,4 +1,4 @@
-//! The tour of a demo with web apps, for somebody without a mouse.
+//! The tour of a demo with web apps, for a user without a mouse.
 //!
 //! The tour is the web console's step-by-step introduction, in which the user kills and isolates
 //! nodes of `quorate demo`.
@@ -6,21 +6,22 @@
 use quorate_browser::{Browser, ENTER, TAB};
 use serde_json::json;
 
-use super::{ConsoleFixture, FOCUSED_LABEL};
+use super::{ConsoleFixture, FOCUSED_LABEL_SCRIPT};
 
-/// What a browser leaves of a screen of 1366×768 pixels.
-const LAPTOP_VIEWPORT: (u32, u32) = (1366, 650);
+/// The size of a page in a maximized browser on a screen of 1366×768 pixels.
+const LAPTOP_VIEWPORT_WIDTH: u32 = 1366;
+const LAPTOP_VIEWPORT_HEIGHT: u32 = 650;
 /// The parts of the nodes' cards that are below the fold, or not level with those of the other
 /// cards.
-const MISPLACED_PARTS: &str = "
+const MISPLACED_PARTS_SCRIPT: &str = "
     return ['header', '.faults', '.strip', '.indexes', 'dl > :last-child'].filter((part) => {
         const shown = [...document.querySelectorAll(`.member ${part}`)].filter((it) => it.checkVisibility());
         const boxes = shown.map((it) => it.getBoundingClientRect());
         return !boxes.length || boxes.some(({ top, bottom }) => top !== boxes[0].top || bottom + scrollY > innerHeight);
     })";
 
-/// Presses the button of the tour that begins with a text. The focus must be in the tour before,
-/// and never leave it.
+/// Tabs to the button of the tour whose label begins with `text`, and presses Enter. The focus must
+/// be within the tour the whole time.
 async fn press_tour_button(browser: &Browser, text: &str) {
     let tour = "//section[contains(@class, 'lesson')]/div[1]";
     browser
@@ -30,7 +31,7 @@ async fn press_tour_button(browser: &Browser, text: &str) {
         .await;
 
     loop {
-        let focused = browser.run(FOCUSED_LABEL).await;
+        let focused = browser.run(FOCUSED_LABEL_SCRIPT).await;
         let is_inside = browser
             .run("return document.activeElement.matches('.lesson *')")
             .await;
@@ -54,9 +55,11 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     }
 
     let with_tour = true;
-    let console = ConsoleFixture::open_with(with_tour, &["--ephemeral"]).await;
+    let console = ConsoleFixture::open_with_flags(with_tour, &["--ephemeral"]).await;
     let browser = &console.browser;
-    browser.resize(LAPTOP_VIEWPORT.0, LAPTOP_VIEWPORT.1).await;
+    browser
+        .resize(LAPTOP_VIEWPORT_WIDTH, LAPTOP_VIEWPORT_HEIGHT)
+        .await;
     browser
         .wait_for_element("//form[@class='register'][not(@hidden)]")
         .await;
@@ -65,7 +68,9 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     for message in ["sent “<i>Ada” to the web app web", "The name is taken."] {
         browser.type_keys(&format!("<i>Ada{ENTER}")).await;
         browser.wait_for_text(message).await;
-        console.wait_for_value(MISPLACED_PARTS, json!([])).await;
+        console
+            .wait_for_value(MISPLACED_PARTS_SCRIPT, json!([]))
+            .await;
     }
 
     for (buttons, result) in [
@@ -84,8 +89,10 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
             press_tour_button(browser, button).await;
         }
         browser.wait_for_text(result).await;
-        console.wait_for_value(MISPLACED_PARTS, json!([])).await;
-        // Each of these buttons goes away.
+        console
+            .wait_for_value(MISPLACED_PARTS_SCRIPT, json!([]))
+            .await;
+        // The pressed button disappears, so the focus must move to the tour's text.
         console
             .wait_for_value(
                 "return document.activeElement.matches('.lesson h2 + p')",
@@ -94,6 +101,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
             .await;
     }
 
+    // The finished tour links to the web app, which must list the registered name.
     let link = browser
         .run("return document.querySelector('.lesson a').href")
         .await;

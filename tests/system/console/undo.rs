@@ -1,18 +1,16 @@
 //! Undo in the console: with a request that times out, and after later changes.
 //!
 //! The console is the web UI of a node, and an undo reverses one revision.
-//! `Browser::wait_for_element` waits for an element by XPath, and `act` also sends it a WebDriver
-//! command with JSON parameters.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_harness::put;
 use serde_json::json;
 
-use super::{ConsoleFixture, write_folders};
+use super::{ConsoleFixture, click, write_keys_in_folders};
 
-/// Answers the next change that the user confirms, whose path has `previewed=`, as a node does at
-/// its deadline. Before that, it runs the code that replaces `MEANWHILE`. A real timeout would
-/// leave to chance whether the change is applied.
+/// Intercepts the next change that the user confirms, which has `previewed=` in its path. It runs
+/// the code that is substituted for `MEANWHILE`, and then responds with a timeout error. With a
+/// real timeout, the test could not control whether the change is applied.
 const FAKE_TIMEOUT: &str = "
     const send = window.fetch;
     window.fetch = async (path, options) => {
@@ -37,11 +35,11 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
     let client = console.client();
     let key = "many/0000000/x";
     // Writes a single folder, which contains `key`.
-    write_folders(&client, 1).await;
+    write_keys_in_folders(&client, 1).await;
 
     // Before the timeout, the undo is applied, or nothing happens, or another client writes the
     // key.
-    for (meanwhile, expected_element, value) in [
+    for (script_before_timeout, expected_element, expected_value) in [
         (APPLY_REQUEST, "//a[.='many/']", "1"),
         ("", "//a[.='many/']", "1"),
         (
@@ -54,7 +52,7 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
             key: key.into(),
             ..DeleteRangeRequest::default()
         };
-        let deleted_at = client
+        let deletion_revision = client
             .delete_range(delete)
             .await
             .unwrap()
@@ -62,18 +60,16 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
             .unwrap()
             .revision;
 
-        // Another page, so that the console is loaded again.
+        // Leave the console first, so that the next navigation reloads it.
         browser.go("about:blank").await;
         browser.go(&console.url("keys")).await;
         browser
-            .run(&FAKE_TIMEOUT.replace("MEANWHILE", meanwhile))
+            .run(&FAKE_TIMEOUT.replace("MEANWHILE", script_before_timeout))
             .await;
         let undo_button = "//ol[@class='revisions']/li[1]//button[.='Undo']";
-        browser.act(undo_button, "click", json!({})).await;
+        click(browser, undo_button).await;
         browser.press("Allow changes").await;
-        browser
-            .act("//dialog//button[.='Undo']", "click", json!({}))
-            .await;
+        click(browser, "//dialog//button[.='Undo']").await;
         browser.wait_for_element(expected_element).await;
 
         let read = RangeRequest {
@@ -82,7 +78,10 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
         };
         let kv = client.range(read).await.unwrap().kvs.remove(0);
         // In each case, exactly one write has followed the deletion.
-        assert_eq!((kv.value, kv.mod_revision), (value.into(), deleted_at + 1));
+        assert_eq!(
+            (kv.value, kv.mod_revision),
+            (expected_value.into(), deletion_revision + 1)
+        );
     }
     console.stop().await;
 }
@@ -108,27 +107,18 @@ async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
     client.delete_range(delete_both).await.unwrap();
     put(&client, "port", "81").await.unwrap();
 
+    // Undo the deletion, which is the second newest revision. Only `pod` must be restored.
     browser.go("about:blank").await;
     browser.go(&console.url("keys")).await;
-    browser
-        .act(
-            "//ol[@class='revisions']/li[2]//button[.='Undo']",
-            "click",
-            json!({}),
-        )
-        .await;
+    click(browser, "//ol[@class='revisions']/li[2]//button[.='Undo']").await;
     browser.press("Allow changes").await;
     browser.press("Preview").await;
     browser
         .wait_for_element("//dialog//p[starts-with(., 'It keeps later changes to 1 key')]")
         .await;
-    browser
-        .act("//dialog//button[.='Undo']", "click", json!({}))
-        .await;
+    click(browser, "//dialog//button[.='Undo']").await;
 
-    browser
-        .act("//button[@class='key'][.='pod']", "click", json!({}))
-        .await;
+    click(browser, "//button[@class='key'][.='pod']").await;
     browser
         .wait_for_element("//pre[@class='kubernetes'][contains(., 'metadata.namespace: shop')]")
         .await;

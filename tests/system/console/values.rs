@@ -4,14 +4,14 @@ use kv_proto::etcdserverpb::RangeRequest;
 use quorate_harness::put;
 use serde_json::json;
 
-use super::ConsoleFixture;
+use super::{ConsoleFixture, type_into};
 
-const VIEW: &str = "return document.querySelector('.viewer pre')?.textContent";
-const DIFF: &str = "return document.querySelector('.revisions .diff')?.textContent";
-const PREVIEW: &str = "return document.querySelector('dialog .diff')?.textContent";
+const VIEW_SCRIPT: &str = "return document.querySelector('.viewer pre')?.textContent";
+const DIFF_SCRIPT: &str = "return document.querySelector('.revisions .diff')?.textContent";
+const PREVIEW_SCRIPT: &str = "return document.querySelector('dialog .diff')?.textContent";
 
 /// Writes the values one after the other, and opens their key.
-async fn open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
+async fn write_and_open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
     for value in values {
         put(&console.client(), key.to_owned(), value.to_vec())
             .await
@@ -41,48 +41,50 @@ async fn check_views(console: &ConsoleFixture) {
   ],
   "id": "\u00e9\/\", \\"
 }"#;
-    open_key(console, "json", &[stored]).await;
-    console.wait_for_value(VIEW, json!(formatted)).await;
+    write_and_open_key(console, "json", &[stored]).await;
+    console.wait_for_value(VIEW_SCRIPT, json!(formatted)).await;
 
-    open_key(
+    // Invisible characters are shown as escapes, and so are bytes that are not valid UTF-8.
+    write_and_open_key(
         console,
         "hidden",
         &["\u{feff}a\r\0\u{202e}\u{fffd}".as_bytes()],
     )
     .await;
     console
-        .wait_for_value(VIEW, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
+        .wait_for_value(VIEW_SCRIPT, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
         .await;
 
-    open_key(console, "invalid", &[b"\xc3\xa9\xe9"]).await;
+    write_and_open_key(console, "invalid", &[b"\xc3\xa9\xe9"]).await;
     console.browser.press("Text").await;
-    console.wait_for_value(VIEW, json!("é\\xe9")).await;
+    console.wait_for_value(VIEW_SCRIPT, json!("é\\xe9")).await;
 }
 
 async fn check_diffs(console: &ConsoleFixture) {
-    open_key(console, "spaces", &[b"[1]", b"[ 1]"]).await;
+    write_and_open_key(console, "spaces", &[b"[1]", b"[ 1]"]).await;
     console
         .wait_for_value(
-            DIFF,
+            DIFF_SCRIPT,
             json!("old: [1]\nnew: [ 1]\n     (only white space differs)\n"),
         )
         .await;
 
+    // These two numbers differ, but are equal as JavaScript numbers.
     let diff = |old, new| json!(format!("     [\nold:   {old}\nnew:   {new}\n     ]\n"));
-    open_key(
+    write_and_open_key(
         console,
         "id",
         &[b"[9007199254740992]", b"[9007199254740993]"],
     )
     .await;
     console
-        .wait_for_value(DIFF, diff("9007199254740992", "9007199254740993"))
+        .wait_for_value(DIFF_SCRIPT, diff("9007199254740992", "9007199254740993"))
         .await;
 
     console.browser.press("Restore").await;
     console.browser.press("Allow changes").await;
     console
-        .wait_for_value(PREVIEW, diff("9007199254740993", "9007199254740992"))
+        .wait_for_value(PREVIEW_SCRIPT, diff("9007199254740993", "9007199254740992"))
         .await;
     console.browser.press("Cancel").await;
 }
@@ -94,12 +96,9 @@ async fn check_editor(console: &ConsoleFixture) {
         ("windows", "\u{feff}a\r\nb", "\r\nc"),
         ("unix", "\n1.0\0\u{a0}\u{202e} ", "\nc"),
     ] {
-        open_key(console, key, &[value.as_bytes()]).await;
+        write_and_open_key(console, key, &[value.as_bytes()]).await;
         browser.press("Edit").await;
-        // WebDriver's `value` command types the text.
-        browser
-            .act("//dialog[@open]//textarea", "value", json!({"text": "\nc"}))
-            .await;
+        type_into(browser, "//dialog[@open]//textarea", "\nc").await;
         browser.press("Write").await;
         browser.wait_for_text("written 2 times").await;
 
@@ -113,7 +112,7 @@ async fn check_editor(console: &ConsoleFixture) {
 
     // A text area cannot preserve mixed line endings or bytes that are not UTF-8.
     for (key, value) in [("mixed", &b"a\r\nb\n"[..]), ("latin", b"caf\xe9")] {
-        open_key(console, key, &[value]).await;
+        write_and_open_key(console, key, &[value]).await;
         browser.press("Edit").await;
         browser
             .wait_for_element("//dialog[@open]//h2[.='This value cannot be edited here']")

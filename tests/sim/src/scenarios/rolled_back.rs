@@ -5,8 +5,8 @@ use kv_node::RunError;
 use super::{RunningNode, TestCluster, simulate, stop_all, wait_for_leader};
 
 /// Stops the second and the third node, and resets the disks of the third to before its latest
-/// writes. Returns its ID.
-async fn roll_back(cluster: &TestCluster, nodes: &mut Vec<RunningNode>) -> u64 {
+/// writes. Returns the member ID of the third.
+async fn roll_back_third_node(cluster: &TestCluster, nodes: &mut Vec<RunningNode>) -> u64 {
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     let copy = cluster.machine(2).copy_disks();
@@ -32,9 +32,10 @@ fn rolled_back_static_member_exits_with_advice_even_without_peers() {
         let initial_members = 3;
         let cluster = TestCluster::new(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
-        let id = roll_back(&cluster, &mut nodes).await;
+        let id = roll_back_third_node(&cluster, &mut nodes).await;
         nodes.push(cluster.start(1).await);
 
+        // The third node learns of its rollback from the others, and exits.
         let error = cluster.run_until_error(2).await;
         assert!(
             error.contains("older copy") && error.contains(&format!("member remove {id:x}")),
@@ -42,6 +43,7 @@ fn rolled_back_static_member_exits_with_advice_even_without_peers() {
         );
         assert_eq!(nodes[1].get("after").await.unwrap(), "the copy");
 
+        // It remembers the rollback, so it refuses to start even if no other node runs.
         stop_all(nodes).await;
         let error = cluster
             .try_start(2)

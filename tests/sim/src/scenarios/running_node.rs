@@ -1,4 +1,4 @@
-//! The running nodes of a scenario: how they start and end, and what most scripts ask of them.
+//! The running nodes of a scenario: starting and stopping them, and common requests to them.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use crate::{
 /// Only the process ends, so its kernel closes the connections instead of letting them time out.
 const CLOSES_CONNECTIONS: bool = true;
 
-/// A running node. If it fails, it keeps running until the script stops it.
+/// A running node. If it fails, it keeps running until the scenario stops it.
 pub(super) struct RunningNode {
     pub node: Node,
     /// Owns the node's background tasks, and stops them.
     pub running: Box<Running>,
     process: Process,
     net: Arc<Net>,
-    /// Ends the tasks that write the log and the store.
+    /// Cancelled when the process ends, to stop the tasks that write the log and the store.
     killed: CancellationToken,
 }
 
@@ -165,12 +165,12 @@ impl RunningNode {
     }
 }
 
-/// The position of the node that leads, ignoring one position.
+/// The index of the leader in `nodes`. The node at the index `except` is not considered.
 pub(super) fn find_leader(nodes: &[RunningNode], except: Option<usize>) -> Option<usize> {
     (0..nodes.len()).find(|&index| Some(index) != except && nodes[index].is_leader())
 }
 
-/// Waits until a node leads, and returns its position.
+/// Waits until a node leads, and returns its index.
 pub(super) async fn wait_for_leader(nodes: &[RunningNode]) -> usize {
     wait_until("a leader", || find_leader(nodes, None).is_some()).await;
     find_leader(nodes, None).unwrap()
@@ -178,19 +178,25 @@ pub(super) async fn wait_for_leader(nodes: &[RunningNode]) -> usize {
 
 /// Waits until all nodes have the same revision and the same hash of their keys.
 pub(super) async fn wait_until_converged(nodes: &[RunningNode]) {
-    let state = |server: &RunningNode| {
-        let store = server.node.store();
-        (store.revision(), store.hash_kv(0).unwrap().hash)
+    let revision_and_hash = |running_node: &RunningNode| {
+        let store = running_node.node.store();
+        let latest_revision = 0;
+        (
+            store.revision(),
+            store.hash_kv(latest_revision).unwrap().hash,
+        )
     };
     wait_until("equal hashes on all nodes", || {
-        let first = state(&nodes[0]);
-        nodes[1..].iter().all(|server| state(server) == first)
+        let first = revision_and_hash(&nodes[0]);
+        nodes[1..]
+            .iter()
+            .all(|node| revision_and_hash(node) == first)
     })
     .await;
 }
 
 pub(super) async fn stop_all(nodes: Vec<RunningNode>) {
-    for server in nodes {
-        server.stop().await;
+    for node in nodes {
+        node.stop().await;
     }
 }

@@ -1,7 +1,7 @@
-//! A follower that asks for a read index confirms the leader itself, but only if the two are a
-//! quorum.
+//! A follower's request for a read index also confirms that the leader still leads. If the two form
+//! a quorum, the leader can respond without a round of heartbeats.
 //!
-//! The follower does so with a term ack: it sends its current term in the header
+//! The confirmation is called a term ack: the follower sends its current term in the header
 //! `quorate-witness-term`, which the leader counts like a response to a heartbeat.
 
 use kv_proto::peer::{ReadIndexRequest, peer_client::PeerClient};
@@ -23,8 +23,9 @@ fn follower_term_ack_confirms_leader_of_three_without_heartbeats() {
         cluster.cut(|_from, _to| true);
         let identity = nodes[leader].node.identity();
         let term = nodes[leader].node.term();
+        // This client calls the leader's peer service directly, and bypasses the cut network.
         let client = PeerClient::new(nodes[leader].running.peers());
-        let request_read_index = async |member: u64, term: u64| {
+        let is_read_index_granted = async |member: u64, term: u64| {
             let mut request = tonic::Request::new(ReadIndexRequest {});
             let headers = request.metadata_mut();
             headers.insert("quorate-cluster-id", identity.cluster_id.into());
@@ -36,10 +37,11 @@ fn follower_term_ack_confirms_leader_of_three_without_heartbeats() {
 
         let follower = nodes[(leader + 1) % 3].id();
         let non_member = follower ^ 1;
+        // Only an ack from a member, and for the leader's term, counts.
         let results = tokio::join!(
-            request_read_index(follower, term),
-            request_read_index(follower, term + 1),
-            request_read_index(non_member, term)
+            is_read_index_granted(follower, term),
+            is_read_index_granted(follower, term + 1),
+            is_read_index_granted(non_member, term)
         );
         assert_eq!(results, (true, false, false));
 

@@ -1,9 +1,7 @@
 //! Checks of the guarantees that hold whatever the operator does.
 //!
-//! The `World` simulates several *sites*, each with one cluster. *Production* is the one that
-//! clients should write to, and the *ledger* records the writes that it has acknowledged. An
-//! *audit* is the leader's periodic check that its archive can be restored; a new backup repairs
-//! what is missing.
+//! The `World` simulates several *sites*, each with one cluster. Its *ledger* records the writes
+//! that the primary has acknowledged.
 
 use std::time::Duration;
 
@@ -14,15 +12,16 @@ use tokio::time::sleep;
 use super::{
     CheckResult, World,
     ledger::Contents,
-    operator::{poll_within, wait_for},
+    operator::{DEFAULT_TIMELINE, poll_within, wait_for},
 };
 
-/// Two audits, and a request that hangs before each.
-const AUDIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The leader periodically checks that its archive can be restored, and takes a new backup if not.
+/// This timeout covers two such checks, each delayed by a request that hangs.
+const ARCHIVE_REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl World {
-    /// Returns only if a cluster that has said "Promoted" stops accepting writes without being
-    /// asked to.
+    /// Returns a violation if the primary loses its role although no promotion was requested.
+    /// Otherwise it runs forever.
     pub(super) async fn monitor_primary_role(&self) -> String {
         loop {
             sleep(Duration::from_secs(1)).await;
@@ -33,8 +32,8 @@ impl World {
             let role = site.role().await;
             let must_be_writable = had_to_be_writable
                 && self.must_stay_writable.get()
-                && site.number == self.production.get()
-                && !site.is_abandoned.get();
+                && site.number == self.primary_site_number.get()
+                && !site.is_write_loss_expected.get();
             if let Some(role) = role
                 && must_be_writable
                 && role != Role::Primary
@@ -44,26 +43,26 @@ impl World {
         }
     }
 
-    /// Makes a write, and waits until production's status reports it as archived, and until a
-    /// restore without options has it. Faults must be paused. Returns the write's revision.
+    /// Makes a write, and waits until the primary's status reports it as archived, and until a
+    /// restore without options contains it. Faults must be paused. Returns the write's revision.
     pub(super) async fn check_archive(&self) -> CheckResult<i64> {
         let archived_revision = self.wait_until_archived().await?;
         let check_restore = async || {
-            let default_timeline = None;
             let restored = self
-                .read_archive(default_timeline, Point::Newest)
+                .read_archive(DEFAULT_TIMELINE, Point::Newest)
                 .await
                 .map_err(|error| error.to_string())?;
             let contents = Contents::from_restore(&restored).map_err(|error| error.to_string())?;
             self.ledger
                 .borrow()
-                .check_keys(&contents, archived_revision)
+                .check_keys_up_to(&contents, archived_revision)
         };
 
-        // An object may have vanished a moment ago, so an audit gets time to repair the archive.
-        let repaired = poll_within(AUDIT_TIMEOUT, async || {
+        // An object may have vanished a moment ago, so the leader gets time to repair the archive.
+        let repaired = poll_within(ARCHIVE_REPAIR_TIMEOUT, async || {
             let is_restorable = check_restore().await.is_ok();
-            sleep(Duration::from_secs(if is_restorable { 0 } else { 5 })).await;
+            let retry_delay_s = if is_restorable { 0 } else { 5 };
+            sleep(Duration::from_secs(retry_delay_s)).await;
             is_restorable.then_some(())
         })
         .await;
@@ -79,34 +78,34 @@ impl World {
         Ok(archived_revision)
     }
 
-    /// Checks that production and its archive have all acknowledged writes, that the standby can
+    /// Checks that the primary and its archive have all acknowledged writes, that the standby can
     /// take over with them, and that the old primary then rejects writes.
     pub(super) async fn check_final_state(&self) -> CheckResult {
-        let primary = wait_for("a leader", async || {
+        let leader = wait_for("a leader", async || {
             self.primary().up_to_date_leader().await
         })
         .await?;
         self.ledger
             .borrow()
-            .check_no_lost_writes(&Contents::from_node(&primary))?;
+            .check_no_lost_writes(&Contents::from_node(&leader))?;
         self.check_archive().await?;
 
         self.wait_for_catch_up(self.standby()).await?;
         let is_forced = false;
         self.request_promotion(self.standby(), is_forced).await?;
         let old_primary = self.primary();
-        if !self.finish_promotion().await? {
+        if !self.verify_promotion_and_switch().await? {
             return Err(format!(
                 "a promotion fails without any fault: {:?}",
                 self.standby().status().standby
             ));
         }
 
-        match poll_within(Duration::from_secs(2), async || {
+        let old_primary_write = poll_within(Duration::from_secs(2), async || {
             self.write_key(old_primary).await
         })
-        .await
-        {
+        .await;
+        match old_primary_write {
             Some(_) => Err("both clusters accept writes".to_owned()),
             None => Ok(()),
         }

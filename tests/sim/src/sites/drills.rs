@@ -1,10 +1,8 @@
 //! Drills: incidents in production, and the operator's response to each. Background faults
 //! continue, except where a guarantee depends on their absence.
 //!
-//! A site is a cluster, and production is the site that the operator takes for the primary. A site
-//! is *abandoned* if its writes are expected to be lost. `objects` is the simulated object store
-//! with the archive, in which each cluster writes its own timeline. The `ledger` records
-//! acknowledged writes, and all of them up to a *safe revision* must survive. A standby is
+//! A site is a cluster, and each cluster writes its own timeline in the archive. The `ledger`
+//! records acknowledged writes, and all of them up to a *safe revision* must survive. A standby is
 //! *seeding* until it has copied a full backup, and *fences* the primary to stop its writes.
 
 use std::time::Duration;
@@ -18,13 +16,13 @@ use super::{
     ARCHIVE_URL, CheckResult, SPARE_SITE, World,
     ledger::Contents,
     objects::Condition,
-    operator::{poll_within, wait_for},
+    operator::{DEFAULT_TIMELINE, poll_within, wait_for},
     site::Site,
 };
 use crate::host::START_MS;
 
-/// Enough for every warning that the status has to give.
-const WARNING_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time within which a standby that cannot follow must report that in its status.
+const ERROR_REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 /// A forced promotion must only keep what the promoted cluster already has.
 const NO_SAFE_REVISION: i64 = 0;
 /// The length, without the prefix, of the keys under `ballast/`, which make backups large.
@@ -62,9 +60,9 @@ pub enum Drill {
     Rescue,
     /// The primary starts with empty disks, and compacts.
     EmptyDisks,
-    /// Production is stopped and restored, perhaps twice.
+    /// The primary is stopped and restored, perhaps twice.
     Restore,
-    /// A third cluster is restored with the flags of production.
+    /// A third cluster is restored with the flags of the primary.
     PracticeRestore,
     /// A second standby sees the first one take over.
     SecondStandby,
@@ -72,7 +70,7 @@ pub enum Drill {
     MissingFlags,
     /// A deletion is larger than an entry of the log.
     LargeDeletion,
-    /// A merge meets a 409, and objects vanish.
+    /// The upload of merged segments fails with HTTP 409, and objects vanish from the archive.
     LostObjects,
     /// A backup has to be uploaded over a slow link.
     SlowUpload,
@@ -105,9 +103,9 @@ impl Drill {
         Drill::OlderDisks,
     ];
 
-    /// Whether the standby must follow the archive in a run that begins with this drill; `None` if
-    /// either source will do.
-    pub(super) fn follows_archive(self) -> Option<bool> {
+    /// In a run that begins with this drill, the standby must follow the archive (`Some(true)`),
+    /// the primary (`Some(false)`), or either (`None`).
+    pub(super) fn must_follow_archive(self) -> Option<bool> {
         match self {
             Drill::DisasterAfterSwitchover
             | Drill::DisasterOverSlowLink
@@ -132,7 +130,7 @@ impl World {
             Drill::DisasterOverSlowLink => Box::pin(self.run_disaster_over_slow_link()).await,
             Drill::DisasterWhileSeeding => Box::pin(self.run_disaster_while_seeding()).await,
             Drill::DisasterWithoutKey => Box::pin(self.run_disaster_without_key()).await,
-            Drill::Rescue => Box::pin(self.run_rescue()).await,
+            Drill::Rescue => Box::pin(self.run_standby_lost_after_fencing()).await,
             Drill::EmptyDisks => Box::pin(self.run_empty_disks()).await,
             Drill::Restore => Box::pin(self.run_restore()).await,
             Drill::PracticeRestore => Box::pin(self.run_practice_restore()).await,
@@ -170,7 +168,7 @@ impl World {
             }
         }
 
-        self.finish_promotion().await.map(drop)
+        self.verify_promotion_and_switch().await.map(drop)
     }
 
     /// A promotion that must succeed, after which the old primary follows. Faults must be paused.
@@ -179,7 +177,7 @@ impl World {
         self.wait_until_archived().await?;
         self.wait_for_catch_up(self.standby()).await?;
 
-        if !self.promote().await? {
+        if !self.try_planned_promotion().await? {
             return Err(format!(
                 "a promotion fails without any fault: {:?}",
                 self.standby().status().standby
@@ -203,16 +201,16 @@ impl World {
 
         for _ in 0..2 {
             self.wait_for_catch_up(self.standby()).await?;
-            self.is_busy.set(true);
+            self.has_metadata_churn.set(true);
             self.switch_over_without_faults().await?;
-            self.is_busy.set(false);
+            self.has_metadata_churn.set(false);
         }
         Ok(())
     }
 
-    /// The newest revision that a standby could get from production's timeline, now that production
-    /// is down. It is 0 if the standby does not follow the archive, or the timeline is unknown or
-    /// cannot be restored.
+    /// The newest revision that a standby could get from the timeline of the primary, now that the
+    /// primary is down. It is 0 if the standby does not follow the archive, or the timeline is
+    /// unknown or cannot be restored.
     async fn newest_reachable_revision(&self, timeline: Option<u32>) -> i64 {
         if timeline.is_none() || !self.setup.follows_archive {
             return 0;
@@ -223,8 +221,8 @@ impl World {
             .map_or(0, |restored| restored.reached.revision)
     }
 
-    /// Kills production, and promotes the standby by force, which must take all that the archive
-    /// has. Faults must be paused.
+    /// Kills the primary, and promotes the standby by force. The standby must first apply all that
+    /// the archive has. Faults must be paused.
     async fn kill_primary_and_promote(&self) -> CheckResult {
         let timeline = self
             .primary()
@@ -244,7 +242,7 @@ impl World {
         site: &Site,
         safe_revision: i64,
     ) -> CheckResult {
-        if !self.force_promotion(site, safe_revision).await? {
+        if !self.try_forced_promotion(site, safe_revision).await? {
             return Err(format!(
                 "a standby that was complete cannot be promoted: {:?}",
                 site.status().standby
@@ -258,14 +256,14 @@ impl World {
         self.sleep_random_ms(0..5_000).await;
 
         let old_primary = self.primary();
-        let is_lost = self.chance_percent(70);
-        if is_lost {
+        let is_primary_down = self.chance_percent(70);
+        if is_primary_down {
             old_primary.kill();
         }
         self.expect_forced_promotion(self.standby(), NO_SAFE_REVISION)
             .await?;
-        // A primary that has handed over all its writes is not abandoned.
-        if !old_primary.is_abandoned.get() {
+        // The old primary has handed over all its writes, as in a planned promotion.
+        if !old_primary.is_write_loss_expected.get() {
             return Ok(());
         }
 
@@ -304,14 +302,17 @@ impl World {
         );
         standby.kill();
 
-        self.objects.conditions.lock()[self.production.get()].failing_percent = 100;
+        self.object_store.condition_by_site.lock()[self.primary_site_number.get()]
+            .failing_percent = 100;
         self.sleep_random_ms(2_000..3_000).await;
+        // The background load keeps overwriting and deleting the keys under `hot/`.
         self.delete_prefix("hot/").await;
         self.fill_prefix("ballast/", transactions, BALLAST_KEY_BYTES)
             .await;
         self.compact(self.primary()).await;
-        self.primary().sweep().await;
-        self.objects.conditions.lock()[self.production.get()].failing_percent = 0;
+        self.primary().remove_compacted_revisions().await;
+        self.object_store.condition_by_site.lock()[self.primary_site_number.get()]
+            .failing_percent = 0;
         Ok(before)
     }
 
@@ -321,17 +322,18 @@ impl World {
         self.check_archive().await?;
 
         let site = self.standby().number;
-        self.objects.conditions.lock()[site] = SLOW_LINK;
+        self.object_store.condition_by_site.lock()[site] = SLOW_LINK;
         self.kill_primary_and_promote().await?;
 
-        self.objects.conditions.lock()[site] = Condition::default();
+        self.object_store.condition_by_site.lock()[site] = Condition::default();
         self.delete_prefix("ballast/").await;
         Ok(())
     }
 
     async fn run_disaster_while_seeding(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        let before = self.compact_past_standby(20).await?;
+        let transactions = 20;
+        let before = self.compact_past_standby(transactions).await?;
         let standby = self.standby();
         standby.start();
 
@@ -388,16 +390,13 @@ impl World {
         self.wait_for_catch_up(standby).await?;
         let flags = self.standby_flags(self.primary());
         // `--standby-identity` names the key. It is the last flag, if it is present.
-        self.restart(
-            standby,
-            flags.split("--standby-identity").next().unwrap_or_default(),
-        )
-        .await;
+        let flags_without_key = flags.split("--standby-identity").next().unwrap_or_default();
+        self.restart(standby, flags_without_key).await;
 
         self.wait_until_archived().await?;
         self.primary().kill();
         self.request_planned_promotion(standby).await?;
-        if self.await_promotion(standby).await?.is_some() {
+        if self.wait_for_promotion_result(standby).await?.is_some() {
             return Err(
                 "a promotion without force succeeds although the primary is down".to_owned(),
             );
@@ -409,7 +408,7 @@ impl World {
         Ok(())
     }
 
-    async fn run_rescue(&self) -> CheckResult {
+    async fn run_standby_lost_after_fencing(&self) -> CheckResult {
         let primary = self.primary();
         let standby = self.standby();
         self.wait_for_catch_up(standby).await?;
@@ -426,16 +425,17 @@ impl World {
         }
         // Without a fence, this is an ordinary switchover.
         if !primary.leader().is_some_and(is_fenced) {
-            return self.finish_promotion().await.map(drop);
+            return self.verify_promotion_and_switch().await.map(drop);
         }
 
-        standby.is_abandoned.set(true);
+        // The standby is lost, so the fenced primary is promoted by force to accept writes again.
+        standby.is_write_loss_expected.set(true);
         standby.kill();
-        self.objects.conditions.lock()[primary.number].latency_ms = 800;
+        self.object_store.condition_by_site.lock()[primary.number].latency_ms = 800;
         self.expect_forced_promotion(primary, NO_SAFE_REVISION)
             .await?;
         self.sleep_random_ms(5_000..8_000).await;
-        self.objects.conditions.lock()[primary.number].latency_ms = 0;
+        self.object_store.condition_by_site.lock()[primary.number].latency_ms = 0;
 
         // The standby's promotion is still pending.
         standby.start();
@@ -450,9 +450,10 @@ impl World {
         let copied_revision = self.wait_for_catch_up(standby).await?;
         let safe_revision = self.check_archive().await?;
 
+        // The primary loses its disks, and starts as a new cluster while the standby is down.
         self.may_lose_objects.set(false);
         primary.wipe();
-        primary.is_abandoned.set(true);
+        primary.is_write_loss_expected.set(true);
         standby.kill();
         drop(faults_paused);
 
@@ -466,13 +467,14 @@ impl World {
         }
         self.compact(primary).await;
 
+        // The lost data must still be available, both from the standby and from the archive.
         standby.start();
         self.sleep_random_ms(10_000..15_000).await;
         if self.chance_percent(50) {
             return self.expect_forced_promotion(standby, copied_revision).await;
         }
-        standby.is_abandoned.set(true);
-        self.restore_production(safe_revision).await
+        standby.is_write_loss_expected.set(true);
+        self.restore_primary(safe_revision).await
     }
 
     async fn run_restore(&self) -> CheckResult {
@@ -481,35 +483,42 @@ impl World {
         self.wait_for_catch_up(self.standby()).await?;
         self.check_archive().await?;
 
+        // A clean shutdown archives the last write, so the restore must contain it.
         let last_revision =
             wait_for("a write", async || self.write_key(self.primary()).await).await?;
         self.primary().stop().await;
         self.may_lose_objects.set(false);
-        self.restore_production(last_revision).await?;
-        self.standby().is_abandoned.set(true);
+        self.restore_primary(last_revision).await?;
+        self.standby().is_write_loss_expected.set(true);
         drop(faults_paused);
 
+        // Sometimes the restored cluster is killed and restored in turn.
         if self.chance_percent(40) {
             let safe_revision = self.wait_until_archived().await?;
             self.primary().kill();
-            self.restore_production(safe_revision).await?;
+            self.restore_primary(safe_revision).await?;
         }
 
         self.wait_until_archived().await?;
         self.check_follows_or_reports_error(self.standby()).await
     }
 
-    /// A standby must get what production writes, or say that it does not.
+    /// A standby must either receive the primary's writes, or report an error in its status.
     async fn check_follows_or_reports_error(&self, site: &Site) -> CheckResult {
-        let written = wait_for("a write", async || self.write_key(self.primary()).await).await?;
+        let written_revision =
+            wait_for("a write", async || self.write_key(self.primary()).await).await?;
 
         let _faults_paused = self.fault_lock.write().await;
         // An error of an earlier fault must not count.
         sleep(Duration::from_secs(35)).await;
 
-        poll_within(WARNING_TIMEOUT, async || {
+        poll_within(ERROR_REPORT_TIMEOUT, async || {
             let contents = Contents::from_node(&site.leader()?);
-            let has_write = self.ledger.borrow().check_keys(&contents, written).is_ok();
+            let has_write = self
+                .ledger
+                .borrow()
+                .check_keys_up_to(&contents, written_revision)
+                .is_ok();
             sleep(Duration::from_secs(2)).await;
             (has_write || site.status().standby?.error.is_some()).then_some(())
         })
@@ -529,8 +538,9 @@ impl World {
         self.wait_for_catch_up(self.standby()).await?;
         self.check_archive().await?;
 
+        // Restore the archive at the spare site, and run it with the flags of the primary.
         let restored = self
-            .read_archive(None, Point::Newest)
+            .read_archive(DEFAULT_TIMELINE, Point::Newest)
             .await
             .map_err(|error| error.to_string())?;
         let last_known_timeline = self
@@ -541,8 +551,8 @@ impl World {
             .pop();
 
         let revisions_skipped = 0;
-        self.restore(spare, &restored, revisions_skipped)?;
-        spare.is_abandoned.set(true);
+        self.restore_site(spare, &restored, revisions_skipped)?;
+        spare.is_write_loss_expected.set(true);
         spare.set_flags(&if self.chance_percent(50) {
             self.archive_flags()
         } else {
@@ -553,17 +563,20 @@ impl World {
         drop(faults_paused);
         self.sleep_random_ms(30_000..60_000).await;
 
+        // A restore must still return the data of the primary, and the standby must still follow.
         let _faults_paused = self.fault_lock.write().await;
         let safe_revision = self.wait_until_archived().await?;
         poll_within(Duration::from_secs(45), async || {
-            match self.read_archive(None, Point::Newest).await {
+            match self.read_archive(DEFAULT_TIMELINE, Point::Newest).await {
                 // A restore may ask the user to choose between the two clusters.
                 Err(ArchiveError::NoPoint(reason)) if reason.contains("--timeline") => Some(()),
-                read => self
-                    .ledger
-                    .borrow()
-                    .check_keys(&Contents::from_restore(&read.ok()?).ok()?, safe_revision)
-                    .ok(),
+                restored => {
+                    let contents = Contents::from_restore(&restored.ok()?).ok()?;
+                    self.ledger
+                        .borrow()
+                        .check_keys_up_to(&contents, safe_revision)
+                        .ok()
+                }
             }
         })
         .await
@@ -571,7 +584,7 @@ impl World {
         self.wait_for_catch_up(self.standby()).await?;
 
         // Stop the restored cluster, and remove the timelines that it has created.
-        let production_timeline = self
+        let primary_timeline = self
             .primary()
             .status()
             .archive
@@ -585,13 +598,13 @@ impl World {
             .await
             .map_err(|error| error.to_string())?
         {
-            if Some(number) > last_known_timeline && Some(number) != production_timeline {
+            if Some(number) > last_known_timeline && Some(number) != primary_timeline {
                 for path in self
-                    .objects
+                    .object_store
                     .find_paths(&format!("archive/{number:04}/"))
                     .await
                 {
-                    self.objects.remove(&path).await;
+                    self.object_store.remove(&path).await;
                 }
             }
         }
@@ -605,17 +618,17 @@ impl World {
         self.start_standby(spare);
         self.wait_for_catch_up(spare).await?;
 
-        if !self.promote().await? {
+        if !self.try_planned_promotion().await? {
             return Ok(());
         }
         self.wait_until_archived().await?;
         self.check_follows_or_reports_error(spare).await?;
 
         self.request_planned_promotion(spare).await?;
-        // The request has cleared this flag, but the promotion must fail and leave production
-        // alone.
+        // The request has cleared this flag, but the promotion must fail and leave the primary
+        // writable.
         self.must_stay_writable.set(true);
-        match self.await_promotion(spare).await? {
+        match self.wait_for_promotion_result(spare).await? {
             Some(_) => Err("both standbys were promoted without force".to_owned()),
             None => Ok(()),
         }
@@ -667,36 +680,38 @@ impl World {
 
     async fn run_lost_objects(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        let site = self.production.get();
+        let site = self.primary_site_number.get();
         self.check_archive().await?;
 
-        self.objects.conditions.lock()[site].conflicts_once = true;
+        // A conflict during the upload of merged segments must not damage the archive.
+        self.object_store.condition_by_site.lock()[site].conflicts_once = true;
         let count_problems = async || {
-            self.archive.timelines().await.map_or(0, |all| {
-                all.iter()
+            self.archive.timelines().await.map_or(0, |timelines| {
+                timelines
+                    .iter()
                     .map(|timeline| timeline.problems.len())
                     .sum::<usize>()
             })
         };
-        let before = count_problems().await;
+        let problems_before = count_problems().await;
         let conflict = poll_within(Duration::from_secs(60), async || {
             self.write_key(self.primary()).await;
-            (!self.objects.conditions.lock()[site].conflicts_once).then_some(())
+            (!self.object_store.condition_by_site.lock()[site].conflicts_once).then_some(())
         })
         .await;
         // The conflict may never occur, because a short retention can remove segments before they
         // are merged.
         if conflict.is_some() {
             sleep(Duration::from_secs(2)).await;
-            if count_problems().await > before {
+            if count_problems().await > problems_before {
                 return Err("a conflict has cost segments".to_owned());
             }
         }
-        self.objects.conditions.lock()[site].conflicts_once = false;
+        self.object_store.condition_by_site.lock()[site].conflicts_once = false;
 
         // Remove the data of all full backups.
-        for path in self.objects.find_paths(".db").await {
-            self.objects.remove(&path).await;
+        for path in self.object_store.find_paths(".db").await {
+            self.object_store.remove(&path).await;
         }
         self.lose_object().await;
         self.check_archive().await.map(drop)
@@ -708,18 +723,19 @@ impl World {
             .await;
         self.wait_until_archived().await?;
 
-        let site = self.production.get();
-        self.objects.conditions.lock()[site] = SLOW_LINK;
-        for path in self.objects.find_paths("/backup/").await {
-            self.objects.remove(&path).await;
+        let site = self.primary_site_number.get();
+        self.object_store.condition_by_site.lock()[site] = SLOW_LINK;
+        // Without any backup in the archive, the leader has to upload a new one.
+        for path in self.object_store.find_paths("/backup/").await {
+            self.object_store.remove(&path).await;
         }
         // The `.info` object of a backup is written last.
         wait_for("a backup arrives over a slow link", async || {
-            self.objects.find_paths(".info").await.pop()
+            self.object_store.find_paths(".info").await.pop()
         })
         .await?;
 
-        self.objects.conditions.lock()[site] = Condition::default();
+        self.object_store.condition_by_site.lock()[site] = Condition::default();
         self.delete_prefix("ballast/").await;
         Ok(())
     }
@@ -751,22 +767,26 @@ impl World {
         }
 
         self.wait_until_archived().await?;
-        let mut times = TimeResolver::default();
+        // Both the store and the archive must map the time of a sample to one of its revisions.
+        let mut resolver = TimeResolver::default();
         for (unix_ms, revisions) in samples.into_iter().step_by(2) {
-            let in_store = times
+            let in_store = resolver
                 .resolve(node.store(), unix_ms, now_ms())
                 .map_err(|fault| fault.to_string())?;
             let in_archive = self
-                .read_archive(None, Point::Time(unix_ms))
+                .read_archive(DEFAULT_TIMELINE, Point::Time(unix_ms))
                 .await
                 .ok()
                 .map(|restored| restored.reached.revision);
 
             // A time that the clock step has made ambiguous may give no revision, but never a wrong
             // one.
-            for found in [in_store.ok().and_then(|around| around.current), in_archive]
-                .into_iter()
-                .flatten()
+            for found in [
+                in_store.ok().and_then(|resolved| resolved.current),
+                in_archive,
+            ]
+            .into_iter()
+            .flatten()
             {
                 if !revisions.contains(&found) {
                     return Err(format!(

@@ -32,44 +32,40 @@ impl World {
         loop {
             self.sleep_random_ms(2_000..25_000).await;
             let _fault_running = self.fault_lock.read().await;
-            self.faults.set(self.faults.get() + 1);
+            self.fault_count.set(self.fault_count.get() + 1);
 
             // The primary and the standby are each chosen twice as often as the spare site.
             let site = &self.sites[self.random_in(0..5) as usize % SITE_COUNT];
-            let index = self.random_in(0..site.initial_member_count() as u64) as usize;
+            let node_index = self.random_in(0..site.initial_member_count() as u64) as usize;
             match self.random_in(0..20) {
                 0 => {
-                    self.crash_and_restart(site, index, CrashKind::Process)
+                    self.crash_and_restart(site, node_index, CrashKind::Process)
                         .await
                 }
                 1 => {
                     site.power_cuts.set(site.power_cuts.get() + 1);
-                    self.crash_and_restart(
-                        site,
-                        index,
-                        CrashKind::Power(self.random_in(0..u64::MAX)),
-                    )
-                    .await;
+                    let torn_writes_seed = self.random_in(0..u64::MAX);
+                    self.crash_and_restart(site, node_index, CrashKind::Power(torn_writes_seed))
+                        .await;
                 }
                 2 => {
-                    self.partition(
-                        &[site.hosts()[index]],
-                        &self.sites.iter().flat_map(Site::hosts).collect::<Vec<_>>(),
-                    )
-                    .await
+                    let all_hosts: Vec<_> = self.sites.iter().flat_map(Site::hosts).collect();
+                    self.partition(&[site.hosts()[node_index]], &all_hosts)
+                        .await
                 }
                 3 => {
+                    // Separate the primary from the standby.
                     self.partition(&self.sites[0].hosts(), &self.sites[1].hosts())
                         .await
                 }
                 4 => self.degrade_network().await,
-                5 => self.slow_down_disk(site, index).await,
-                6 => self.skew_clock(site, index).await,
+                5 => self.slow_down_disk(site, node_index).await,
+                6 => self.skew_clock(site, node_index).await,
                 7 => self.lose_object().await,
-                8 => self.freeze(site, index).await,
-                9 => self.restart_node(site, index).await,
-                10 => self.net.reset_connections(site.hosts()[index]),
-                11 => self.cut_one_way(site.hosts()[index]).await,
+                8 => self.freeze_node(site, node_index).await,
+                9 => self.restart_node(site, node_index).await,
+                10 => self.net.reset_connections(site.hosts()[node_index]),
+                11 => self.cut_one_way(site.hosts()[node_index]).await,
                 12 => self.transfer_leader(site).await,
                 13..=15 => self.change_members(site).await,
                 _ => self.impair_object_store(site).await,
@@ -81,11 +77,11 @@ impl World {
         self.sleep_random_ms(500..10_000).await;
     }
 
-    async fn crash_and_restart(&self, site: &Site, index: usize, kind: CrashKind) {
-        site.machines.borrow_mut()[index].crash(kind);
+    async fn crash_and_restart(&self, site: &Site, node_index: usize, kind: CrashKind) {
+        site.machines.borrow_mut()[node_index].crash(kind);
         self.wait_for_fault_duration().await;
-        if site.is_enabled.get() {
-            site.machines.borrow_mut()[index].start();
+        if site.should_be_running.get() {
+            site.machines.borrow_mut()[node_index].start();
         }
     }
 
@@ -131,25 +127,25 @@ impl World {
         self.net.heal(links);
     }
 
-    async fn freeze(&self, site: &Site, index: usize) {
-        let host = site.hosts()[index];
+    async fn freeze_node(&self, site: &Site, node_index: usize) {
+        let host = site.hosts()[node_index];
         self.trace.log(format_args!("node {host} is frozen"));
         self.net.freeze(host);
-        site.machines.borrow()[index].freeze_disk();
+        site.machines.borrow()[node_index].freeze_disk();
         self.wait_for_fault_duration().await;
-        site.machines.borrow()[index].thaw_disk();
+        site.machines.borrow()[node_index].thaw_disk();
         self.net.thaw(host);
     }
 
-    async fn restart_node(&self, site: &Site, index: usize) {
-        let stopping = site.machines.borrow_mut()[index].stop();
+    async fn restart_node(&self, site: &Site, node_index: usize) {
+        let stopping = site.machines.borrow_mut()[node_index].stop();
         let Some(stopping) = stopping else { return };
         // A panic in the task is detected elsewhere.
         let _ = stopping.await;
 
         self.wait_for_fault_duration().await;
-        if site.is_enabled.get() {
-            site.machines.borrow_mut()[index].start();
+        if site.should_be_running.get() {
+            site.machines.borrow_mut()[node_index].start();
         }
     }
 
@@ -165,14 +161,15 @@ impl World {
         }
     }
 
-    /// A node joins, becomes a voter and gets the leadership, or the one that did so is removed.
+    /// Removes the node that an earlier fault has added to the site. If there is none, adds a node
+    /// and promotes it to a voter.
     async fn change_members(&self, site: &Site) {
         let Some(leader) = site.up_to_date_leader().await else {
             return;
         };
         // The host after those of the initial members is that of the added node, if there is one.
         let Some(&host) = site.hosts().get(site.initial_member_count()) else {
-            if site.is_enabled.get() {
+            if site.should_be_running.get() {
                 site.add_node();
                 self.wait_for_fault_duration().await;
             }
@@ -180,6 +177,7 @@ impl World {
         };
 
         if let Some(id) = find_member_id(&leader, host) {
+            // The node will exit after its removal, which must not count as a violation.
             self.verdict.allow_removal(host);
             let changed = leader
                 .change_members(Change::Remove { id }, Instant::now() + CHANGE_TIMEOUT)
@@ -195,6 +193,7 @@ impl World {
         }
     }
 
+    /// Promotes the added node to a voter, and usually transfers the leadership to it.
     async fn promote_added_node(&self, site: &Site) {
         let host = site.hosts().get(site.initial_member_count()).copied();
         let Some((leader, host)) = site.leader().zip(host) else {
@@ -229,23 +228,23 @@ impl World {
         self.net.end_weather_override(override_id);
     }
 
-    async fn slow_down_disk(&self, site: &Site, index: usize) {
+    async fn slow_down_disk(&self, site: &Site, node_index: usize) {
         self.trace
             .log(format_args!("a disk of site {} is slow", site.number));
-        site.machines.borrow()[index].set_extra_sync_delay(SLOW_SYNC_DELAY_MS);
+        site.machines.borrow()[node_index].set_extra_sync_delay(SLOW_SYNC_DELAY_MS);
         self.wait_for_fault_duration().await;
-        site.machines.borrow()[index].set_extra_sync_delay(0);
+        site.machines.borrow()[node_index].set_extra_sync_delay(0);
     }
 
-    async fn skew_clock(&self, site: &Site, index: usize) {
+    async fn skew_clock(&self, site: &Site, node_index: usize) {
         let error_ms = self.draw_clock_error_ms();
         self.trace.log(format_args!(
             "a clock of site {} is off by {error_ms} ms",
             site.number
         ));
-        site.machines.borrow()[index].set_clock_error(error_ms);
+        site.machines.borrow()[node_index].set_clock_error(error_ms);
         self.wait_for_fault_duration().await;
-        site.machines.borrow()[index].set_clock_error(0);
+        site.machines.borrow()[node_index].set_clock_error(0);
     }
 
     /// An error of an hour or of about a year, in either direction.
@@ -263,14 +262,14 @@ impl World {
         } else {
             "/backup/"
         };
-        let paths = self.objects.find_paths(dir).await;
+        let paths = self.object_store.find_paths(dir).await;
 
         if self.may_lose_objects.get() && !paths.is_empty() {
             // Choose among the last six, because the newest objects matter most.
-            let path =
-                &paths[paths.len() - 1 - self.random_in(0..paths.len().min(6) as u64) as usize];
+            let offset_from_end = self.random_in(0..paths.len().min(6) as u64) as usize;
+            let path = &paths[paths.len() - 1 - offset_from_end];
             self.trace.log(format_args!("{path} vanishes"));
-            self.objects.remove(path).await;
+            self.object_store.remove(path).await;
         }
     }
 
@@ -304,8 +303,8 @@ impl World {
             "site {} finds the object store {condition:?}",
             site.number
         ));
-        self.objects.conditions.lock()[site.number] = condition;
+        self.object_store.condition_by_site.lock()[site.number] = condition;
         self.wait_for_fault_duration().await;
-        self.objects.conditions.lock()[site.number] = healthy;
+        self.object_store.condition_by_site.lock()[site.number] = healthy;
     }
 }

@@ -1,8 +1,8 @@
-//! Records the writes that production has acknowledged, and compares them with the contents of a
-//! cluster or a restore.
+//! Records the writes that the primary cluster has acknowledged, and compares them with the
+//! contents of a cluster or a restore.
 //!
-//! Production is the cluster that clients write to. A *forced promotion* makes a standby cluster
-//! take over without it, and skips to the next `Epoch`, a later range of revisions.
+//! A *forced promotion* makes a standby cluster take over without the primary, and skips to the
+//! next `Epoch`, a later range of revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,12 +42,15 @@ fn metadata_writes(entries: impl IntoIterator<Item = MetadataEntry>) -> BTreeSet
 
 impl Contents {
     pub(super) fn from_node(node: &Node) -> Contents {
-        let all = Range {
+        let all_keys = Range {
             key: "\0".into(),
             range_end: "\0".into(),
             ..Range::default()
         };
-        let read = node.store().range(&all).expect("no store is damaged here");
+        let read = node
+            .store()
+            .range(&all_keys)
+            .expect("no store is damaged here");
 
         Contents {
             revision: node.store().revision(),
@@ -66,7 +69,8 @@ impl Contents {
     pub(super) fn from_restore(restored: &Restored) -> Result<Contents, ArchiveError> {
         let mut values = BTreeMap::new();
         for record in restored.records() {
-            match record?.1 {
+            let (_revision, record) = record?;
+            match record {
                 Record::Put(kv) => values.insert(kv.key, kv.value),
                 Record::Delete { key } => values.remove(&key),
             };
@@ -92,20 +96,20 @@ pub(super) struct Ledger {
     /// The acknowledged writes, each with the revision after it.
     writes: Vec<(i64, TrackedWrite)>,
     /// The number of acknowledged writes, including those that `forget_lost_writes` has removed.
-    acknowledged: u64,
+    acknowledged_count: u64,
 }
 
 impl Ledger {
     pub(super) fn add(&mut self, revision: i64, write: TrackedWrite) {
         self.writes.push((revision, write));
-        self.acknowledged += 1;
+        self.acknowledged_count += 1;
     }
 
-    pub(super) fn acknowledged(&self) -> u64 {
-        self.acknowledged
+    pub(super) fn acknowledged_count(&self) -> u64 {
+        self.acknowledged_count
     }
 
-    /// Fails unless nothing is missing.
+    /// Checks that `contents` has every acknowledged write.
     pub(super) fn check_no_lost_writes(&self, contents: &Contents) -> CheckResult {
         match self
             .writes
@@ -121,19 +125,21 @@ impl Ledger {
 
     /// Checks that `contents` has all keys up to `safe_revision`. Later keys may be lost, but only
     /// from some revision on: there must be no gap before a key that has survived.
-    pub(super) fn check_keys(&self, contents: &Contents, safe_revision: i64) -> CheckResult {
+    pub(super) fn check_keys_up_to(&self, contents: &Contents, safe_revision: i64) -> CheckResult {
         let keys = self
             .writes
             .iter()
             .filter(|(_, write)| matches!(write, TrackedWrite::Key(_)));
 
-        // Keys from a later epoch than that of `safe_revision` do not count. They were written
-        // after a forced promotion, which may have lost earlier ones.
+        // All keys up to the newest surviving key are required. Keys from a later epoch than that
+        // of `safe_revision` are ignored here, because they were written after a forced promotion,
+        // which may have lost earlier ones.
         let required_revision = keys
             .clone()
             .filter(|(revision, write)| {
-                contents.contains(write)
-                    && safe_revision >= Epoch::from_revision(*revision).first_revision()
+                let is_in_later_epoch =
+                    Epoch::from_revision(*revision).first_revision() > safe_revision;
+                contents.contains(write) && !is_in_later_epoch
             })
             .map(|(revision, _)| *revision)
             .fold(safe_revision, i64::max);

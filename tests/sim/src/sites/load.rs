@@ -1,8 +1,7 @@
-//! Clients that write to every cluster that lets them.
+//! The background load: clients that write to every cluster that accepts writes.
 //!
 //! A site is one simulated cluster, a primary or a standby. The ledger records the acknowledged
-//! writes that must survive. While the world `is_busy`, leases and roles change in quick
-//! succession.
+//! writes that must survive.
 
 use bytes::Bytes;
 use kv_core::{
@@ -10,6 +9,11 @@ use kv_core::{
 };
 
 use super::{World, ledger::TrackedWrite, site::Site};
+
+/// The size of the transactions of `fill_prefix`.
+const PUTS_PER_TRANSACTION: usize = 8;
+/// The combined size of each key and value that `fill_prefix` writes, without the prefix.
+const KEY_AND_VALUE_BYTES: usize = 1000;
 
 pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
     Put {
@@ -26,7 +30,7 @@ impl World {
 
     async fn keep_writing(&self, site: &Site) {
         loop {
-            let pause_ms = if self.is_busy.get() {
+            let pause_ms = if self.has_metadata_churn.get() {
                 5..60
             } else {
                 100..1_100
@@ -37,60 +41,64 @@ impl World {
     }
 
     async fn send_random_write(&self, site: &Site) {
-        if !site.has_clients.get() || !site.is_accepting_writes() {
+        if !site.has_background_load.get() || !site.is_accepting_writes() {
             return;
         }
 
-        let number = self.next_number();
+        let number = self.next_operation_number();
         let hot_key = format!("hot/{}", self.random_in(0..4));
-        // The smaller range of a busy world gives mostly leases and roles, and a few new keys. The
-        // `hot/` keys are overwritten and deleted, so the ledger does not track them.
-        let (command, tracked) =
-            match self.random_in(if self.is_busy.get() { 0..22 } else { 0..100 }) {
-                ..10 => {
-                    let id = number.cast_signed();
-                    (
-                        Command::LeaseGrant(LeaseGrant {
-                            id,
-                            // The lease must outlast the run.
-                            ttl_s: 1_000_000,
-                            now_ms: 0,
-                        }),
-                        Some(TrackedWrite::Lease(id)),
-                    )
-                }
-                10..20 => {
-                    let name = format!("role-{number}");
-                    (
-                        Command::Auth(AuthCommand::RoleAdd { name: name.clone() }),
-                        Some(TrackedWrite::Role(name)),
-                    )
-                }
-                20..70 => {
-                    self.write_key(site).await;
-                    return;
-                }
-                70..88 => (Command::Put(put(hot_key, number.to_string())), None),
-                88..96 => (
-                    Command::DeleteRange(DeleteRange {
-                        key: hot_key.into(),
-                        ..DeleteRange::default()
+        // The smaller range selects mostly the first two arms below: leases and roles.
+        let choices = if self.has_metadata_churn.get() {
+            0..22
+        } else {
+            0..100
+        };
+        let (command, tracked) = match self.random_in(choices) {
+            ..10 => {
+                let id = number.cast_signed();
+                (
+                    Command::LeaseGrant(LeaseGrant {
+                        id,
+                        // The lease must outlast the run.
+                        ttl_s: 1_000_000,
+                        now_ms: 0,
                     }),
-                    None,
-                ),
-                _ if self.may_compact.get() && site.role().await == Some(Role::Primary) => {
-                    return self.compact(site).await;
-                }
-                _ => return,
-            };
+                    Some(TrackedWrite::Lease(id)),
+                )
+            }
+            10..20 => {
+                let name = format!("role-{number}");
+                (
+                    Command::Auth(AuthCommand::RoleAdd { name: name.clone() }),
+                    Some(TrackedWrite::Role(name)),
+                )
+            }
+            20..70 => {
+                self.write_key(site).await;
+                return;
+            }
+            // The `hot/` keys are overwritten and deleted, so the ledger does not track them.
+            70..88 => (Command::Put(put(hot_key, number.to_string())), None),
+            88..96 => (
+                Command::DeleteRange(DeleteRange {
+                    key: hot_key.into(),
+                    ..DeleteRange::default()
+                }),
+                None,
+            ),
+            _ if self.may_compact.get() && site.role().await == Some(Role::Primary) => {
+                return self.compact(site).await;
+            }
+            _ => return,
+        };
 
         self.execute_and_record(site, command, tracked).await;
     }
 
     /// Counts an operation, and returns a number that no other key, lease or role has.
-    fn next_number(&self) -> u64 {
-        self.operations.set(self.operations.get() + 1);
-        self.operations.get()
+    fn next_operation_number(&self) -> u64 {
+        self.operation_count.set(self.operation_count.get() + 1);
+        self.operation_count.get()
     }
 
     /// Executes a command, and adds `tracked` to the ledger. Returns the revision, or `None` if the
@@ -101,13 +109,12 @@ impl World {
         command: Command,
         tracked: Option<TrackedWrite>,
     ) -> Option<i64> {
-        // The generation counts how often the site's data were replaced. The writes of an abandoned
-        // site are expected to be lost.
-        let generation = site.generation.get();
+        // If the site is wiped while the command runs, the write is lost with its data.
+        let wipe_count_before = site.wipe_count.get();
         let revision = site.execute(command).await?.revision;
         if let Some(tracked) = tracked
-            && !site.is_abandoned.get()
-            && site.generation.get() == generation
+            && !site.is_write_loss_expected.get()
+            && site.wipe_count.get() == wipe_count_before
         {
             self.ledger.borrow_mut().add(revision, tracked);
         }
@@ -116,7 +123,7 @@ impl World {
 
     /// Writes a new key. Returns its revision, if that was acknowledged.
     pub(super) async fn write_key(&self, site: &Site) -> Option<i64> {
-        let key = Bytes::from(format!("key/{}", self.next_number()));
+        let key = Bytes::from(format!("key/{}", self.next_operation_number()));
         self.execute_and_record(
             site,
             Command::Put(put(key.clone(), "v")),
@@ -133,13 +140,13 @@ impl World {
         }
     }
 
-    /// Writes keys with a prefix and values that do not compress. Each transaction has 8 keys, and
-    /// a key of `key_bytes` digits takes 1000 bytes together with its value.
+    /// Writes keys under a prefix, with random values that do not compress. After the prefix, each
+    /// key has `key_bytes` digits.
     pub(super) async fn fill_prefix(&self, prefix: &str, transactions: u64, key_bytes: usize) {
         for _ in 0..transactions {
-            let puts = (0..8).map(|_| {
-                let key = format!("{prefix}{:0key_bytes$}", self.next_number());
-                let value: Vec<u8> = (key_bytes..1000)
+            let puts = (0..PUTS_PER_TRANSACTION).map(|_| {
+                let key = format!("{prefix}{:0key_bytes$}", self.next_operation_number());
+                let value: Vec<u8> = (key_bytes..KEY_AND_VALUE_BYTES)
                     .map(|_| self.random_in(0..256) as u8)
                     .collect();
                 Op::Put(put(key, value))

@@ -1,11 +1,11 @@
 //! Three sites and an object store: a primary with an archive, its standby, and room for a third
 //! cluster.
 //!
-//! While `load` writes to every cluster that takes writes, and `faults` strike nodes, links, clocks
-//! and the object store, an operator does some `drills`: the steps of the manual, and the wrong
-//! ones that people take. The `ledger` knows what production must have, without asking the product
-//! which history is which. In the end, the manual's steps must lead back to a primary with a
-//! standby and an archive.
+//! `load` writes to every cluster that accepts writes, and `faults` disturbs nodes, links, clocks
+//! and the object store. Meanwhile a simulated operator runs `drills`: incidents that are handled
+//! with the documented procedures, or with common mistakes. The `ledger` independently records the
+//! writes that the primary must have. After each drill, the documented procedures must lead back to
+//! a primary with a standby and an archive.
 //!
 //! A *standby* is a cluster that replicates the primary or its archive of backups and changes.
 //! `Weather` is the delay and packet loss of the network. The `Verdict` collects violations.
@@ -72,29 +72,29 @@ struct World {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    objects: Arc<SimObjectStore>,
-    /// The archive without faults, and with the key.
+    object_store: Arc<SimObjectStore>,
+    /// Access to the archive for checks and restores. It bypasses faults, and can decrypt.
     archive: Archive,
     temp_dir: Box<Path>,
     setup: Setup,
     sites: Vec<Site>,
     random: RefCell<Random>,
     ledger: RefCell<Ledger>,
-    /// The site whose cluster the operator takes for the primary.
-    production: Cell<usize>,
-    /// Whether production has said "Promoted", or was started as a primary, and nobody has asked
-    /// another cluster to take over since.
+    /// The site that the operator regards as the primary.
+    primary_site_number: Cell<usize>,
+    /// Whether no promotion has been requested since the primary was started or promoted.
     must_stay_writable: Cell<bool>,
     /// Each fault holds a read lock. A step takes the write lock to pause all faults.
     fault_lock: RwLock<()>,
-    /// Objects vanish only while a primary could notice.
+    /// Whether faults may delete objects from the archive. Drills turn this off while no primary
+    /// could notice and repair the loss.
     may_lose_objects: Cell<bool>,
-    /// Whether the background load compacts. Some drills turn this off, until the next `repair`.
+    /// Whether the background load compacts. Some drills turn this off while they run.
     may_compact: Cell<bool>,
-    /// Whether leases and roles change in quick succession.
-    is_busy: Cell<bool>,
-    operations: Cell<u64>,
-    faults: Cell<u64>,
+    /// Whether the background load creates leases and roles in quick succession.
+    has_metadata_churn: Cell<bool>,
+    operation_count: Cell<u64>,
+    fault_count: Cell<u64>,
 }
 
 /// Runs a seed. Must be called inside the simulation's runtime.
@@ -115,15 +115,15 @@ pub(crate) async fn run(seed: u64, temp_dir: &Path, is_verbose: bool) -> Outcome
         world.verdict.add_violation(violation);
     }
 
-    let (trace, event_count) = world.trace.hash_and_event_count();
+    let (trace_hash, event_count) = world.trace.hash_and_event_count();
     let outcome = Outcome {
         seed,
-        trace,
+        trace: trace_hash,
         notes: event_count,
         simulated_ms: world.trace.now_ns() / 1_000_000,
-        operations: world.operations.get(),
-        acknowledged: world.ledger.borrow().acknowledged(),
-        faults: world.faults.get(),
+        operations: world.operation_count.get(),
+        acknowledged: world.ledger.borrow().acknowledged_count(),
+        faults: world.fault_count.get(),
         power_cuts: world.sites.iter().map(|site| site.power_cuts.get()).sum(),
         violations: world.verdict.violations(),
         ..Outcome::default()
@@ -155,7 +155,7 @@ impl World {
         std::fs::write(temp_dir.join("key"), identity.to_string().expose_secret())?;
         let setup = Setup {
             follows_archive: first_drill
-                .follows_archive()
+                .must_follow_archive()
                 .unwrap_or(random.chance_percent(50)),
             recipient: (first_drill.needs_encryption() || random.chance_percent(20))
                 .then(|| identity.to_public().to_string()),
@@ -166,7 +166,7 @@ impl World {
             },
         };
 
-        let objects = SimObjectStore::new(
+        let object_store = SimObjectStore::new(
             Random::for_purpose(seed, "objects"),
             setup.recipient.is_some(),
             verdict.clone(),
@@ -174,10 +174,10 @@ impl World {
         let mut archive = Archive::open(ARCHIVE_URL)
             .map_err(io::Error::other)?
             .decrypting(Identities::load(&temp_dir.join("key")).map_err(io::Error::other)?);
-        kv_archive::internals::replace_store(&mut archive, objects.without_faults());
+        kv_archive::internals::replace_store(&mut archive, object_store.without_faults());
         let storage = ExternalStorage::with_store(temp_dir.to_owned(), {
-            let objects = objects.clone();
-            Arc::new(move |host| objects.for_site(Site::number_for_host(host)))
+            let object_store = object_store.clone();
+            Arc::new(move |host| object_store.for_site(Site::number_for_host(host)))
         });
 
         let env = SiteEnv {
@@ -189,12 +189,12 @@ impl World {
         };
         let mut sites = Vec::new();
         for number in 0..SITE_COUNT {
-            let nodes = if number != SPARE_SITE && random.chance_percent(25) {
+            let node_count = if number != SPARE_SITE && random.chance_percent(25) {
                 3
             } else {
                 1
             };
-            sites.push(Site::new(number, nodes, &weather, &env));
+            sites.push(Site::new(number, node_count, &weather, &env));
         }
 
         Ok(World {
@@ -202,18 +202,18 @@ impl World {
             random: RefCell::new(random),
             temp_dir: temp_dir.into(),
             ledger: RefCell::default(),
-            production: Cell::new(0),
+            primary_site_number: Cell::new(0),
             must_stay_writable: Cell::new(true),
             fault_lock: RwLock::new(()),
             may_lose_objects: Cell::new(true),
             may_compact: Cell::new(true),
-            is_busy: Cell::new(false),
-            operations: Cell::new(0),
-            faults: Cell::new(0),
+            has_metadata_churn: Cell::new(false),
+            operation_count: Cell::new(0),
+            fault_count: Cell::new(0),
             trace,
             verdict,
             net,
-            objects,
+            object_store,
             archive,
             setup,
         })
@@ -229,7 +229,7 @@ impl World {
             self.run_drill(drill)
                 .await
                 .map_err(|violation| format!("{drill:?}: {violation}"))?;
-            self.repair()
+            self.return_to_normal_operation()
                 .await
                 .map_err(|violation| format!("after {drill:?}: {violation}"))?;
             drill = *self.random.borrow_mut().pick(&Drill::ALL);
@@ -254,11 +254,11 @@ impl World {
     }
 
     fn primary(&self) -> &Site {
-        &self.sites[self.production.get()]
+        &self.sites[self.primary_site_number.get()]
     }
 
-    /// Sites 0 and 1 take turns as production. This is the one that is not production now.
+    /// Sites 0 and 1 take turns as the primary. This returns the other one.
     fn standby(&self) -> &Site {
-        &self.sites[1 - self.production.get()]
+        &self.sites[1 - self.primary_site_number.get()]
     }
 }

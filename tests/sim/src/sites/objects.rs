@@ -20,10 +20,12 @@ use tokio::time::sleep;
 use super::SITE_COUNT;
 use crate::{random::Random, verdict::Verdict};
 
+/// The size of a request without a body.
+const NO_BODY_BYTES: usize = 0;
 /// A slow download arrives in pieces of this size.
 const CHUNK_BYTES: usize = 8 << 10;
 
-/// How the store treats the requests of one site.
+/// The latency, bandwidth and error rates with which the store serves one site.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Condition {
     pub latency_ms: u64,
@@ -33,14 +35,14 @@ pub(super) struct Condition {
     pub failing_percent: u64,
     /// Requests that are never answered.
     pub hanging_percent: u64,
-    /// Whether the next upload of a merged object meets S3's 409.
+    /// Whether the next upload of merged segments is rejected with S3's 409 Conflict.
     pub conflicts_once: bool,
 }
 
 pub(super) struct SimObjectStore {
-    store: Arc<InMemory>,
+    memory: Arc<InMemory>,
     random: Mutex<Random>,
-    pub conditions: Mutex<[Condition; SITE_COUNT]>,
+    pub condition_by_site: Mutex<[Condition; SITE_COUNT]>,
     is_encrypted: bool,
     verdict: Arc<Verdict>,
 }
@@ -52,9 +54,9 @@ impl SimObjectStore {
         verdict: Arc<Verdict>,
     ) -> Arc<SimObjectStore> {
         Arc::new(SimObjectStore {
-            store: Arc::default(),
+            memory: Arc::default(),
             random: Mutex::new(random),
-            conditions: Mutex::default(),
+            condition_by_site: Mutex::default(),
             is_encrypted,
             verdict,
         })
@@ -62,13 +64,13 @@ impl SimObjectStore {
 
     /// The store without faults.
     pub(super) fn without_faults(&self) -> Arc<dyn ObjectStore> {
-        self.store.clone()
+        self.memory.clone()
     }
 
     /// The store as a site sees it.
     pub(super) fn for_site(self: &Arc<SimObjectStore>, site: usize) -> Arc<dyn ObjectStore> {
         Arc::new(SiteLink {
-            objects: self.clone(),
+            sim_store: self.clone(),
             site,
         })
     }
@@ -76,7 +78,7 @@ impl SimObjectStore {
     /// All paths that contain a text.
     pub(super) async fn find_paths(&self, text: &str) -> Vec<Path> {
         let all: Vec<ObjectMeta> = self
-            .store
+            .memory
             .list(None)
             .try_collect()
             .await
@@ -88,14 +90,14 @@ impl SimObjectStore {
     }
 
     pub(super) async fn remove(&self, path: &Path) {
-        self.store.delete(path).await.expect("it is in memory");
+        self.memory.delete(path).await.expect("it is in memory");
     }
 }
 
 /// The connection of one site to the store, which injects that site's faults.
 #[derive(Clone)]
 struct SiteLink {
-    objects: Arc<SimObjectStore>,
+    sim_store: Arc<SimObjectStore>,
     site: usize,
 }
 
@@ -117,11 +119,11 @@ fn simulated_error<T>(message: &'static str) -> Result<T> {
 
 impl SiteLink {
     fn condition(&self) -> Condition {
-        self.objects.conditions.lock()[self.site]
+        self.sim_store.condition_by_site.lock()[self.site]
     }
 
     fn chance_percent(&self, percent: u64) -> bool {
-        percent > 0 && self.objects.random.lock().chance_percent(percent)
+        percent > 0 && self.sim_store.random.lock().chance_percent(percent)
     }
 
     /// Waits for as long as the bandwidth requires, or not at all if it has no limit.
@@ -131,11 +133,15 @@ impl SiteLink {
         }
     }
 
-    /// Simulates the transit of a request to the store.
+    /// Delays a request on its way to the store, and may make it hang or fail.
     async fn simulate_request(&self, bytes: usize) -> Result<()> {
         let condition = self.condition();
         // Even a healthy store takes 1 to 20 ms.
-        let latency_ms = 1 + self.objects.random.lock().below(condition.latency_ms + 20);
+        let latency_ms = 1 + self
+            .sim_store
+            .random
+            .lock()
+            .below(condition.latency_ms + 20);
         sleep(Duration::from_millis(latency_ms)).await;
         self.wait_for_transfer(bytes).await;
 
@@ -154,7 +160,7 @@ impl SiteLink {
             return None;
         }
 
-        Some(match self.objects.random.lock().below(4) {
+        Some(match self.sim_store.random.lock().below(4) {
             0 => PutFault::SpuriousConflict,
             1 => PutFault::LostResponse,
             2 => PutFault::LateExecution,
@@ -167,23 +173,27 @@ impl SiteLink {
     fn check_encrypted(&self, path: &Path, payload: &PutPayload) {
         let marker: &[u8] = b"\"is_encrypted\":false";
         let mut windows = payload.iter().flat_map(|bytes| bytes.windows(marker.len()));
-        if self.objects.is_encrypted
+        if self.sim_store.is_encrypted
             && (path.extension() == Some("db") || windows.any(|window| window == marker))
         {
-            self.objects
+            self.sim_store
                 .verdict
                 .add_violation(format!("{path} is not encrypted"));
         }
     }
 
-    /// Whether this upload meets the conflict that `conflicts_once` asks for. Segments are named
-    /// `FIRST-LAST`, with numbers of equal length that differ only in a merged object.
+    /// Returns true and clears `conflicts_once` if that is set and `path` holds merged segments.
+    /// The archive stores changes in numbered segments, in objects named `FIRST-LAST`. The two
+    /// numbers have the same length, and differ only if several segments were merged.
     fn take_pending_conflict(&self, path: &Path) -> bool {
         let is_merged = path
             .filename()
             .and_then(|name| name.split_once('-'))
             .is_some_and(|(first, last)| first.len() == last.len() && first != last);
-        is_merged && std::mem::take(&mut self.objects.conditions.lock()[self.site].conflicts_once)
+        is_merged
+            && std::mem::take(
+                &mut self.sim_store.condition_by_site.lock()[self.site].conflicts_once,
+            )
     }
 }
 
@@ -210,7 +220,7 @@ impl ObjectStore for SiteLink {
         self.check_encrypted(path, &payload);
         self.simulate_request(payload.content_length()).await?;
 
-        let store = self.objects.store.clone();
+        let store = self.sim_store.memory.clone();
         let fault = self.draw_put_fault();
         if options.mode == PutMode::Create
             && (self.take_pending_conflict(path) || fault == Some(PutFault::SpuriousConflict))
@@ -228,10 +238,10 @@ impl ObjectStore for SiteLink {
                 .and_then(|_| simulated_error("the answer was lost")),
             Some(PutFault::LateExecution) => {
                 let path = path.clone();
-                let delay = Duration::from_millis(self.objects.random.lock().below(20_000));
+                let delay = Duration::from_millis(self.sim_store.random.lock().below(20_000));
                 tokio::spawn(async move {
                     sleep(delay).await;
-                    // Nobody waits for the answer any more.
+                    // The client has already timed out, so the result is dropped.
                     let _ = store.put_opts(&path, payload, options).await;
                 });
                 simulated_error("timed out")
@@ -253,8 +263,12 @@ impl ObjectStore for SiteLink {
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         self.check_encrypted(path, &PutPayload::new());
-        self.simulate_request(0).await?;
-        let upload = self.objects.store.put_multipart_opts(path, options).await?;
+        self.simulate_request(NO_BODY_BYTES).await?;
+        let upload = self
+            .sim_store
+            .memory
+            .put_multipart_opts(path, options)
+            .await?;
         Ok(Box::new(Upload {
             link: self.clone(),
             upload,
@@ -262,8 +276,8 @@ impl ObjectStore for SiteLink {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        self.simulate_request(0).await?;
-        let object = self.objects.store.get_opts(path, options).await?;
+        self.simulate_request(NO_BODY_BYTES).await?;
+        let object = self.sim_store.memory.get_opts(path, options).await?;
         let meta = object.meta.clone();
         let range = object.range.clone();
 
@@ -294,30 +308,30 @@ impl ObjectStore for SiteLink {
         let link = self.clone();
         let delivered = paths.and_then(move |path| {
             let link = link.clone();
-            async move { link.simulate_request(0).await.map(|()| path) }
+            async move { link.simulate_request(NO_BODY_BYTES).await.map(|()| path) }
         });
-        self.objects.store.delete_stream(delivered.boxed())
+        self.sim_store.memory.delete_stream(delivered.boxed())
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let link = self.clone();
         let prefix = prefix.cloned();
         let listing = async move {
-            link.simulate_request(0)
+            link.simulate_request(NO_BODY_BYTES)
                 .await
-                .map(|()| link.objects.store.list(prefix.as_ref()))
+                .map(|()| link.sim_store.memory.list(prefix.as_ref()))
         };
         stream::once(listing).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.simulate_request(0).await?;
-        self.objects.store.list_with_delimiter(prefix).await
+        self.simulate_request(NO_BODY_BYTES).await?;
+        self.sim_store.memory.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.simulate_request(0).await?;
-        self.objects.store.copy_opts(from, to, options).await
+        self.simulate_request(NO_BODY_BYTES).await?;
+        self.sim_store.memory.copy_opts(from, to, options).await
     }
 }
 
@@ -341,7 +355,7 @@ impl MultipartUpload for Upload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        self.link.simulate_request(0).await?;
+        self.link.simulate_request(NO_BODY_BYTES).await?;
         let completed = self.upload.complete().await?;
         if self
             .link

@@ -11,7 +11,7 @@ use super::{CheckResult, World, load::put, operator::wait_for, site::Site};
 use crate::host::Machine;
 
 /// The number of keys that are written between the copy of the disks and the rollback.
-const LOST_KEYS: usize = 10;
+const LOST_KEY_COUNT: usize = 10;
 
 impl World {
     pub(super) async fn run_older_disks(&self) -> CheckResult {
@@ -21,11 +21,11 @@ impl World {
         self.may_compact.set(false);
         // A restart ends the requests that still hang after earlier faults.
         self.restart(standby, &self.standby_flags(primary)).await;
-        let copied_revision = self.roll_back_primary().await?;
+        let standby_revision = self.roll_back_primary().await?;
 
-        // With its archive, the primary would notice the rollback itself, and begin another
-        // lineage. Omitting `--archive` is not enough, because the primary would then keep the
-        // compacted revisions.
+        // The standby must detect the rollback without help. A primary with an archive would detect
+        // it first, and begin another lineage. Omitting `--archive` is not enough, because the
+        // primary would then keep the compacted revisions.
         primary.set_flags("--archive none");
         primary.start();
         // In half of the runs, the standby gets time to see that the primary is behind it. In the
@@ -36,15 +36,17 @@ impl World {
         }
 
         standby.kill();
-        self.overtake_and_compact(primary, copied_revision).await?;
+        self.overtake_and_compact(primary, standby_revision).await?;
         standby.start();
         self.sleep_random_ms(10_000..15_000).await;
 
         primary.kill();
-        self.expect_forced_promotion(standby, copied_revision).await
+        self.expect_forced_promotion(standby, standby_revision)
+            .await
     }
 
-    /// Stops the primary with older disks. Returns a later revision that the standby has.
+    /// Kills the primary, and resets its disks to an earlier copy. Returns a revision that the
+    /// standby has and the primary has lost.
     async fn roll_back_primary(&self) -> CheckResult<i64> {
         let primary = self.primary();
         self.wait_for_catch_up(self.standby()).await?;
@@ -55,33 +57,37 @@ impl World {
             .map(Machine::copy_disks)
             .collect();
 
-        for _ in 0..LOST_KEYS {
+        for _ in 0..LOST_KEY_COUNT {
             self.write_key(primary).await;
         }
-        let copied_revision = self.wait_for_catch_up(self.standby()).await?;
+        let standby_revision = self.wait_for_catch_up(self.standby()).await?;
 
         primary.kill();
-        // The writes that this site acknowledges are now expected to be lost.
-        primary.is_abandoned.set(true);
-        primary.has_clients.set(false);
+        primary.is_write_loss_expected.set(true);
+        primary.has_background_load.set(false);
         for (machine, image) in primary.machines.borrow_mut().iter_mut().zip(images) {
             machine.restore_disks(image);
         }
-        Ok(copied_revision)
+        Ok(standby_revision)
     }
 
     /// Writes until the site is 20 revisions past `revision`, and compacts. Nothing in its store
     /// then contradicts the lost revisions.
     async fn overtake_and_compact(&self, site: &Site, revision: i64) -> CheckResult {
-        // The load changes these keys, so their old values would reveal the rollback.
+        // The background load changes these keys, so their old values would reveal the rollback.
         self.delete_prefix("hot/").await;
 
-        let write_heartbeat = async || site.execute(Command::Put(put("heartbeat", "v"))).await;
-        while wait_for("a write", write_heartbeat).await?.revision < revision + 20 {}
+        let advance_revision = async || site.execute(Command::Put(put("heartbeat", "v"))).await;
+        loop {
+            let outcome = wait_for("a write", advance_revision).await?;
+            if outcome.revision >= revision + 20 {
+                break;
+            }
+        }
         self.compact(site).await;
         // Backups contain compacted revisions until the store has deleted their records.
         self.sleep_random_ms(5_000..6_000).await;
-        site.has_clients.set(true);
+        site.has_background_load.set(true);
         Ok(())
     }
 }

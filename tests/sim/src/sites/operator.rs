@@ -1,9 +1,9 @@
 //! The operator's procedures, as the manual describes them.
 //!
-//! A site is a cluster. The primary (production) accepts writes, and the standby replicates it,
-//! after seeding itself from a full backup. A promotion (`Cutover`) makes the standby the primary;
-//! a forced one skips to a later `Epoch` of revisions. A timeline is the part of the archive that
-//! one cluster wrote. The ledger tracks acknowledged writes.
+//! A site is a cluster. The primary accepts writes, and the standby replicates it, after seeding
+//! itself from a full backup. A promotion (`Cutover`) makes the standby the primary; a forced one
+//! skips to a later `Epoch` of revisions. A timeline is the part of the archive that one cluster
+//! wrote. The ledger tracks acknowledged writes.
 
 use std::{fs::File, time::Duration};
 
@@ -21,6 +21,9 @@ use crate::net::Host;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for any step that must succeed. It is long, because faults continue meanwhile.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(400);
+
+/// Makes `read_archive` choose the timeline that a restore without `--timeline` uses.
+pub(super) const DEFAULT_TIMELINE: Option<u32> = None;
 
 /// Waits until `probe` has a result. Returns `None` after the timeout.
 pub(super) async fn poll_within<T>(
@@ -45,6 +48,8 @@ pub(super) async fn wait_for<T>(
         .await
         .ok_or_else(|| format!("this does not happen: {description}"))
 }
+
+fn ignore_progress(_stage: &'static str, _done: u64, _total: u64) {}
 
 impl World {
     pub(super) fn archive_flags(&self) -> String {
@@ -99,40 +104,43 @@ impl World {
         self.trace
             .log(format_args!("site {} starts as a new standby", site.number));
         site.wipe();
-        site.is_abandoned.set(false);
+        site.is_write_loss_expected.set(false);
         site.set_flags(&self.standby_flags(self.primary()));
         site.start();
     }
 
-    /// Waits until a standby has a write that is made now. Returns its revision.
+    /// Writes a key to the primary, and waits until `site` has replicated it. Returns the revision
+    /// of the write.
     pub(super) async fn wait_for_catch_up(&self, site: &Site) -> CheckResult<i64> {
-        let written = wait_for("a write", async || self.write_key(self.primary()).await).await?;
+        let written_revision =
+            wait_for("a write", async || self.write_key(self.primary()).await).await?;
 
         wait_for("the standby catches up", async || {
             let node = site.leader()?;
-            let has_write = node.store().revision() >= written
+            let has_write = node.store().revision() >= written_revision
                 && !matches!(node.store().with_state(role), Role::Seeding { .. });
-            has_write.then_some(written)
+            has_write.then_some(written_revision)
         })
         .await
         .map_err(|error| format!("{error}: {:?}", site.status().standby))
     }
 
-    /// Waits until the status says that a write that is made now can be restored. Returns its
-    /// revision.
+    /// Writes a key to the primary, and waits until its status says that the write can be restored
+    /// from the archive. Returns the revision of the write.
     pub(super) async fn wait_until_archived(&self) -> CheckResult<i64> {
-        let written = wait_for("a write", async || self.write_key(self.primary()).await).await?;
+        let written_revision =
+            wait_for("a write", async || self.write_key(self.primary()).await).await?;
 
         wait_for("the archive has a write", async || {
             let archive = self.primary().status().archive?;
-            (archive.backup_unix_ms.is_some() && archive.revision >= Some(written))
-                .then_some(written)
+            (archive.backup_unix_ms.is_some() && archive.revision >= Some(written_revision))
+                .then_some(written_revision)
         })
         .await
         .map_err(|error| format!("{error}: {:?}", self.primary().status().archive))
     }
 
-    /// `standby promote`, up to where the command begins to wait.
+    /// Requests a promotion as `standby promote` does, but does not wait for its result.
     pub(super) async fn request_promotion(&self, site: &Site, is_forced: bool) -> CheckResult {
         self.trace.log(format_args!(
             "site {} is to be promoted, with force: {is_forced}",
@@ -142,7 +150,8 @@ impl World {
         let id = if is_forced {
             Promotion::Forced
         } else {
-            Promotion::Planned(self.random_in(1..1 << 32))
+            let random_id = self.random_in(1..1 << 32);
+            Promotion::Planned(random_id)
         }
         .id();
 
@@ -168,9 +177,13 @@ impl World {
     }
 
     /// Waits for the end of a promotion. If it has succeeded, returns what the cluster has.
-    pub(super) async fn await_promotion(&self, site: &Site) -> CheckResult<Option<Contents>> {
+    pub(super) async fn wait_for_promotion_result(
+        &self,
+        site: &Site,
+    ) -> CheckResult<Option<Contents>> {
         wait_for("the promotion ends", async || {
             let node = site.up_to_date_leader().await?;
+            // The source is what a standby replicates. It also records a pending promotion.
             let source = node.store().with_state(|state| state.source().copied());
             // The promotion is still in progress.
             if Promotion::from_source(source).is_some() {
@@ -185,26 +198,26 @@ impl World {
     }
 
     /// Promotes without force. Returns whether that has succeeded.
-    pub(super) async fn promote(&self) -> CheckResult<bool> {
+    pub(super) async fn try_planned_promotion(&self) -> CheckResult<bool> {
         let is_forced = false;
         self.request_promotion(self.standby(), is_forced).await?;
-        self.finish_promotion().await
+        self.verify_promotion_and_switch().await
     }
 
     /// Waits for the promotion of the standby, and returns whether it has succeeded. If so, the
-    /// standby must have every acknowledged write, and becomes production.
-    pub(super) async fn finish_promotion(&self) -> CheckResult<bool> {
-        let Some(contents) = self.await_promotion(self.standby()).await? else {
+    /// standby must have every acknowledged write, and becomes the primary.
+    pub(super) async fn verify_promotion_and_switch(&self) -> CheckResult<bool> {
+        let Some(contents) = self.wait_for_promotion_result(self.standby()).await? else {
             return Ok(false);
         };
         self.ledger.borrow().check_no_lost_writes(&contents)?;
-        self.set_production(self.standby());
+        self.set_primary(self.standby());
         Ok(true)
     }
 
     /// Promotes by force. All keys up to `safe_revision` must survive, and so must all that the
-    /// cluster has. Returns whether it has succeeded.
-    pub(super) async fn force_promotion(
+    /// standby has already copied. Returns whether the promotion has succeeded.
+    pub(super) async fn try_forced_promotion(
         &self,
         site: &Site,
         safe_revision: i64,
@@ -220,7 +233,7 @@ impl World {
 
         let is_forced = true;
         self.request_promotion(site, is_forced).await?;
-        let Some(contents) = self.await_promotion(site).await? else {
+        let Some(contents) = self.wait_for_promotion_result(site).await? else {
             return if was_complete {
                 Err(format!(
                     "a complete standby cannot be promoted by force: {:?}",
@@ -234,31 +247,32 @@ impl World {
         // A later epoch means that the standby has taken over without the primary, whose latest
         // writes may be lost. Otherwise the primary has handed over, and nothing may be lost.
         if Epoch::from_revision(contents.revision) > Epoch::from_revision(revision) {
-            self.sites[1 - site.number].is_abandoned.set(true);
-            self.ledger.borrow().check_keys(
-                &contents,
-                if was_complete {
-                    safe_revision.max(revision)
-                } else {
-                    safe_revision
-                },
-            )?;
+            let other_site = &self.sites[1 - site.number];
+            other_site.is_write_loss_expected.set(true);
+            let required_revision = if was_complete {
+                safe_revision.max(revision)
+            } else {
+                safe_revision
+            };
+            self.ledger
+                .borrow()
+                .check_keys_up_to(&contents, required_revision)?;
             self.ledger.borrow_mut().forget_lost_writes(&contents);
         }
 
         self.ledger.borrow().check_no_lost_writes(&contents)?;
-        self.set_production(site);
+        self.set_primary(site);
         Ok(true)
     }
 
-    fn set_production(&self, site: &Site) {
+    fn set_primary(&self, site: &Site) {
         self.trace
             .log(format_args!("site {} is production", site.number));
-        self.production.set(site.number);
+        self.primary_site_number.set(site.number);
         self.must_stay_writable.set(true);
     }
 
-    /// What `snapshot restore` reads. Without a `timeline`, the archive chooses one by itself.
+    /// Reads the state at `point` as `snapshot restore` does, from `timeline` or the default one.
     pub(super) async fn read_archive(
         &self,
         timeline: Option<u32>,
@@ -267,13 +281,13 @@ impl World {
         let mut timelines = self.archive.timelines().await?;
         timelines.retain(|candidate| timeline.is_none_or(|number| number == candidate.number));
         self.archive
-            .restore(&timelines, point, &self.temp_dir, &|_, _, _| {})
+            .restore(&timelines, point, &self.temp_dir, &ignore_progress)
             .await
     }
 
     /// `snapshot restore` on each machine of a site, with empty disks. `revisions_skipped` is added
     /// to the restored revision.
-    pub(super) fn restore(
+    pub(super) fn restore_site(
         &self,
         site: &Site,
         restored: &Restored,
@@ -303,21 +317,24 @@ impl World {
 
         restored.write(
             File::create(dir.join(kv_backup::RESTORE_FILE))?,
-            &|_, _, _| {},
+            &ignore_progress,
         )?;
+        // Record which history the restored cluster continues.
         restored.parent().save(&dir)?;
         Ok(kv_backup::Changes { revisions_skipped }.save(&dir)?)
     }
 
-    /// Replaces production with a restore, as "Restoring a cluster" in docs/operating/archive.md
+    /// Replaces the primary with a restore, as "Restoring a cluster" in docs/operating/archive.md
     /// describes. All keys up to `safe_revision` must survive.
-    pub(super) async fn restore_production(&self, safe_revision: i64) -> CheckResult {
+    pub(super) async fn restore_primary(&self, safe_revision: i64) -> CheckResult {
         let restored = self
-            .read_archive(None, Point::Newest)
+            .read_archive(DEFAULT_TIMELINE, Point::Newest)
             .await
             .map_err(|error| format!("cannot restore: {error}"))?;
         let contents = Contents::from_restore(&restored).map_err(|error| error.to_string())?;
-        self.ledger.borrow().check_keys(&contents, safe_revision)?;
+        self.ledger
+            .borrow()
+            .check_keys_up_to(&contents, safe_revision)?;
 
         let site = self.primary();
         let revisions_skipped = if self.chance_percent(50) {
@@ -325,18 +342,18 @@ impl World {
         } else {
             0
         };
-        self.restore(site, &restored, revisions_skipped)?;
+        self.restore_site(site, &restored, revisions_skipped)?;
         self.ledger.borrow_mut().forget_lost_writes(&contents);
 
-        site.is_abandoned.set(false);
+        site.is_write_loss_expected.set(false);
         site.set_flags(&self.archive_flags());
         site.start();
-        self.set_production(site);
+        self.set_primary(site);
         Ok(())
     }
 
-    /// Leads back to a primary with a standby that follows it.
-    pub(super) async fn repair(&self) -> CheckResult {
+    /// Ends a drill, by bringing back a running primary and a standby that follows it.
+    pub(super) async fn return_to_normal_operation(&self) -> CheckResult {
         self.sites[SPARE_SITE].kill();
         self.may_compact.set(true);
         self.primary().start();
@@ -346,9 +363,9 @@ impl World {
         if !self.must_stay_writable.get() {
             let _faults_paused = self.fault_lock.write().await;
             self.standby().start();
-            self.await_promotion(self.standby()).await?;
+            self.wait_for_promotion_result(self.standby()).await?;
             let deadline = Instant::now() + STEP_TIMEOUT;
-            while !self.promote().await? {
+            while !self.try_planned_promotion().await? {
                 if Instant::now() > deadline {
                     return Err(format!(
                         "the promotion keeps failing: {:?}",
@@ -362,8 +379,8 @@ impl World {
         self.may_lose_objects.set(true);
         let standby = self.standby();
         let state = standby.status().standby.and_then(|standby| standby.state());
-        if standby.is_abandoned.get() || !standby.is_enabled.get() {
-            // A new standby follows the timeline that is the default then.
+        if standby.is_write_loss_expected.get() || !standby.should_be_running.get() {
+            // A new standby follows the archive's default timeline, which must be the primary's.
             self.wait_until_archived().await?;
             self.start_standby(standby);
         } else if state != Some(StandbyState::Following) {

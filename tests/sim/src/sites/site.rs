@@ -1,6 +1,6 @@
 //! The machines of one cluster.
 //!
-//! The founders are its initial members. `Weather` is the delay and packet loss of the network.
+//! `Weather` is the delay and packet loss of the network.
 
 use std::{
     cell::{Cell, RefCell},
@@ -41,27 +41,30 @@ pub(super) struct SiteEnv<'a> {
 
 pub(super) struct Site {
     pub number: usize,
-    /// The founders, and then the one that has joined, if any.
+    /// The machines of the initial members, followed by that of the added node, if there is one.
     pub machines: RefCell<Vec<Machine>>,
-    founders: usize,
+    initial_member_count: usize,
     /// Machines that may join. Each does so at most once.
     spare_machines: RefCell<Vec<Machine>>,
-    /// Whether the operator wants it to run. A fault starts a node again only then.
-    pub is_enabled: Cell<bool>,
+    /// Whether the operator has started the site. Otherwise faults do not restart its nodes.
+    pub should_be_running: Cell<bool>,
     /// Whether the writes that this site acknowledges are expected to be lost.
-    pub is_abandoned: Cell<bool>,
-    /// Whether the background load writes to it.
-    pub has_clients: Cell<bool>,
-    /// Counts how often its data were replaced.
-    pub generation: Cell<u64>,
+    pub is_write_loss_expected: Cell<bool>,
+    pub has_background_load: Cell<bool>,
+    pub wipe_count: Cell<u64>,
     pub power_cuts: Cell<u64>,
 }
 
 impl Site {
-    pub(super) fn new(number: usize, nodes: usize, weather: &Weather, env: &SiteEnv<'_>) -> Site {
+    pub(super) fn new(
+        number: usize,
+        node_count: usize,
+        weather: &Weather,
+        env: &SiteEnv<'_>,
+    ) -> Site {
         let cluster = ClusterSettings {
             first_host: number * HOSTS_PER_SITE,
-            nodes,
+            nodes: node_count,
             heartbeat_ms: 400,
             election_ms: 1200,
             snapshot_count: 100,
@@ -91,13 +94,17 @@ impl Site {
 
         Site {
             number,
-            machines: RefCell::new((0..nodes).map(new_machine).collect()),
-            founders: nodes,
-            spare_machines: RefCell::new((nodes..nodes + JOINERS_MAX).map(new_machine).collect()),
-            is_enabled: Cell::new(false),
-            is_abandoned: Cell::new(false),
-            has_clients: Cell::new(true),
-            generation: Cell::new(0),
+            machines: RefCell::new((0..node_count).map(new_machine).collect()),
+            initial_member_count: node_count,
+            spare_machines: RefCell::new(
+                (node_count..node_count + JOINERS_MAX)
+                    .map(new_machine)
+                    .collect(),
+            ),
+            should_be_running: Cell::new(false),
+            is_write_loss_expected: Cell::new(false),
+            has_background_load: Cell::new(true),
+            wipe_count: Cell::new(0),
             power_cuts: Cell::new(0),
         }
     }
@@ -115,10 +122,10 @@ impl Site {
     }
 
     pub(super) fn initial_member_count(&self) -> usize {
-        self.founders
+        self.initial_member_count
     }
 
-    /// Starts a node that is no founder.
+    /// Starts a node on a spare machine, which joins the cluster.
     pub(super) fn add_node(&self) {
         if let Some(mut machine) = self.spare_machines.borrow_mut().pop() {
             machine.start();
@@ -128,7 +135,11 @@ impl Site {
 
     /// Kills the added node, and forgets its machine.
     pub(super) fn drop_added_node(&self) {
-        for mut machine in self.machines.borrow_mut().drain(self.founders..) {
+        for mut machine in self
+            .machines
+            .borrow_mut()
+            .drain(self.initial_member_count..)
+        {
             machine.crash(CrashKind::Process);
         }
     }
@@ -150,7 +161,7 @@ impl Site {
     }
 
     pub(super) fn start(&self) {
-        self.is_enabled.set(true);
+        self.should_be_running.set(true);
         self.machines
             .borrow_mut()
             .iter_mut()
@@ -158,7 +169,7 @@ impl Site {
     }
 
     pub(super) fn kill(&self) {
-        self.is_enabled.set(false);
+        self.should_be_running.set(false);
         self.machines
             .borrow_mut()
             .iter_mut()
@@ -167,7 +178,7 @@ impl Site {
 
     /// Stops all nodes at once, as an operator does.
     pub(super) async fn stop(&self) {
-        self.is_enabled.set(false);
+        self.should_be_running.set(false);
         let stopping: Vec<_> = self
             .machines
             .borrow_mut()
@@ -181,7 +192,7 @@ impl Site {
     pub(super) fn wipe(&self) {
         self.kill();
         self.drop_added_node();
-        self.generation.set(self.generation.get() + 1);
+        self.wipe_count.set(self.wipe_count.get() + 1);
         self.machines
             .borrow_mut()
             .iter_mut()
@@ -211,7 +222,7 @@ impl Site {
     }
 
     /// Removes compacted revisions even if they are not archived, as `compact --physical` does.
-    pub(super) async fn sweep(&self) {
+    pub(super) async fn remove_compacted_revisions(&self) {
         let Some(leader) = self.up_to_date_leader().await else {
             return;
         };
@@ -235,7 +246,8 @@ impl Site {
         outcome.result.is_ok().then_some(outcome)
     }
 
-    /// Whether its APIs would pass on a write. A fenced cluster is left to reject that itself.
+    /// Whether the leader's API would propose a write. `execute` bypasses the API and this check.
+    /// A fenced cluster passes, because its state machine rejects the write.
     pub(super) fn is_accepting_writes(&self) -> bool {
         let Some(node) = self.leader() else {
             return false;

@@ -9,6 +9,9 @@ use std::process::Command;
 
 use quorate_sim::Outcome;
 
+/// The usual length of a run, in simulated seconds.
+const RUN_SECONDS: u64 = 20;
+
 fn run(seed: u64, seconds: u64) -> Outcome {
     run_with_flags(seed, seconds, &[])
 }
@@ -36,8 +39,8 @@ fn run_with_flags(seed: u64, seconds: u64, extra_flags: &[&str]) -> Outcome {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in [2, 8] {
-        let first = run(seed, 20);
-        let second = run(seed, 20);
+        let first = run(seed, RUN_SECONDS);
+        let second = run(seed, RUN_SECONDS);
         // `notes` counts the events of a run, and `trace` is their hash.
         assert!(first.notes > 1000, "{first:?}");
         assert_eq!(
@@ -47,7 +50,9 @@ fn the_same_seed_gives_the_same_trace() {
         );
     }
 
-    assert_ne!(run(1, 5).trace, run(2, 5).trace);
+    // Different seeds give different traces.
+    let seconds = 5;
+    assert_ne!(run(1, seconds).trace, run(2, seconds).trace);
 }
 
 /// A short form of the next test, so that `scripts/test slow` can include it.
@@ -63,7 +68,7 @@ fn further_seeds_have_no_violations() {
 
 fn assert_no_violations(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
-        let outcome = run(seed, 20);
+        let outcome = run(seed, RUN_SECONDS);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -71,15 +76,17 @@ fn assert_no_violations(seeds: impl IntoIterator<Item = u64>) {
 #[test]
 fn undo_revert_and_import_cause_no_violations() {
     for seed in 30..34 {
-        let outcome = run_with_flags(seed, 20, &["--operators"]);
+        // `--operators` adds clients that undo, revert and import.
+        let outcome = run_with_flags(seed, RUN_SECONDS, &["--operators"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
 
 #[test]
 fn damaged_stores_are_repaired() {
+    let seconds = 15;
     for seed in 40..43 {
-        let outcome = run_with_flags(seed, 15, &["--damage"]);
+        let outcome = run_with_flags(seed, seconds, &["--damage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -88,7 +95,7 @@ fn damaged_stores_are_repaired() {
 fn members_agree_on_quotas_that_reject_writes() {
     let mut rejections = 0;
     for seed in 50..52 {
-        let outcome = run_with_flags(seed, 20, &["--quotas"]);
+        let outcome = run_with_flags(seed, RUN_SECONDS, &["--quotas"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
         rejections += outcome.counts.get("writes over a quota").unwrap_or(&0);
     }
@@ -98,6 +105,7 @@ fn members_agree_on_quotas_that_reject_writes() {
 
 #[test]
 fn standby_follows_archive_or_cluster_deterministically() {
+    let (seed, seconds) = (21, 10);
     for source in [
         "s3://bucket/a",
         "http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379",
@@ -109,16 +117,22 @@ fn standby_follows_archive_or_cluster_deterministically() {
             "--standby-flags",
             &standby,
         ];
-        let outcome = run_with_flags(21, 10, &flags);
+        let outcome = run_with_flags(seed, seconds, &flags);
         assert_eq!(outcome.violations, [""; 0], "{source}");
         assert_eq!(
             outcome.trace,
-            run_with_flags(21, 10, &flags).trace,
+            run_with_flags(seed, seconds, &flags).trace,
             "{source}"
         );
     }
 
-    let without_archive = run_with_flags(21, 1, &["--standby-flags", "--standby-of s3://bucket/a"]);
+    // If the primary does not write the archive, the check of the standby must fail.
+    let seconds = 1;
+    let without_archive = run_with_flags(
+        seed,
+        seconds,
+        &["--standby-flags", "--standby-of s3://bucket/a"],
+    );
     assert_eq!(
         without_archive.violations,
         ["the standby does not catch up"]
@@ -134,8 +148,9 @@ fn simulated_nodes_accept_production_flags() {
         audit.display()
     );
 
+    let (seed, seconds) = (22, 10);
     assert_eq!(
-        run_with_flags(22, 10, &["--node-flags", &flags]).violations,
+        run_with_flags(seed, seconds, &["--node-flags", &flags]).violations,
         [""; 0]
     );
     let lines = std::fs::read_to_string(audit).expect("the nodes have written it");
@@ -145,19 +160,22 @@ fn simulated_nodes_accept_production_flags() {
 /// Delayed threads and slow disks must not cause an election.
 #[test]
 fn a_busy_machine_keeps_its_leader() {
+    let seconds = 60;
     for seed in 0..4 {
-        let outcome = run_with_flags(seed, 60, &["--busy"]);
+        let outcome = run_with_flags(seed, seconds, &["--busy"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
 
 #[test]
 fn a_healthy_majority_serves_while_faults_last() {
-    // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader
-    // has a slow link and a broken one. In 48, each probe of a low-bandwidth link takes seconds.
+    // With seed 48, each probe of a low-bandwidth link takes seconds. With 114, a lease renewal
+    // waits for a quorum for longer than the lease's remaining TTL. With 210, the leader has a slow
+    // link and a broken one.
     for seed in (0..6).chain([48, 114, 210]) {
-        // `--outage` chooses its own duration, and ignores the seconds.
-        let outcome = run_with_flags(seed, 0, &["--outage"]);
+        // `--outage` chooses its own duration.
+        let ignored_seconds = 0;
+        let outcome = run_with_flags(seed, ignored_seconds, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Replays the plans that have found a bug. `build.rs` generates one test for each file in
-//! `regressions`.
+//! Replays saved plans, the descriptions of simulated runs, that have found a bug. `build.rs`
+//! generates one test for each file in `regressions`.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ fn replay(file: &str) {
     let plan = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("regressions")
         .join(file);
-    // The plan contains its own seed.
+    // The seed 0 is a placeholder, because the plan contains its own seed.
     let output = super::simulation_command()
         .args(["run", "0", "--json", "--plan"])
         .arg(plan)

@@ -7,16 +7,16 @@ use std::{collections::BTreeMap, ops::Range};
 
 use crate::run_with_flags;
 
-/// Seeds that together reach all cases. Any change in timing changes what a seed does, and then
-/// further seeds run.
+/// Seeds that together reach all `REQUIRED_CASES`. A change in timing can change what a seed does,
+/// so the `FALLBACK_SEEDS` run as well while a case is missing.
 const SEEDS: [u64; 2] = [7, 29];
-const FURTHER_SEEDS: Range<u64> = 100..160;
+const FALLBACK_SEEDS: Range<u64> = 100..160;
 
 /// The value of `--seconds`, which `--restores` ignores.
-const RUN_SECONDS: u64 = 0;
+const IGNORED_SECONDS: u64 = 0;
 
-/// What the runs must reach, or the checks would have nothing to check.
-const CASES: [&str; 8] = [
+/// Counters in `Outcome::counts` that must be nonzero, to show that the runs exercise the checks.
+const REQUIRED_CASES: [&str; 8] = [
     "forks",
     "forks repaired as the status advises",
     "incidents that must lose nothing",
@@ -29,9 +29,9 @@ const CASES: [&str; 8] = [
 
 #[test]
 fn seeds_have_no_violations_and_reach_each_case() {
-    let mut counts = BTreeMap::from(CASES.map(|case| (case, 0)));
-    for seed in SEEDS.into_iter().chain(FURTHER_SEEDS) {
-        let outcome = run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]);
+    let mut counts = BTreeMap::from(REQUIRED_CASES.map(|case| (case, 0)));
+    for seed in SEEDS.into_iter().chain(FALLBACK_SEEDS) {
+        let outcome = run_with_flags(seed, IGNORED_SECONDS, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
 
         for (case, count) in &mut counts {
@@ -44,12 +44,15 @@ fn seeds_have_no_violations_and_reach_each_case() {
     panic!("some cases are not reached: {counts:?}");
 }
 
-/// The seeds have a member that is outvoted before the rest of its side starts, three histories, a
-/// copy with fewer voters than its side has, and a majority that loses a member.
+/// A side of a fork is a group of members with the same history. The seeds cover these cases:
+/// - A member is outvoted before the rest of its side starts.
+/// - There are three histories.
+/// - A restored disk lists fewer voters than its side has.
+/// - The majority loses a member.
 #[test]
 fn a_side_with_the_majority_serves() {
     for seed in [430_157, 430_127, 500_898, 500_959] {
-        let outcome = run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]);
+        let outcome = run_with_flags(seed, IGNORED_SECONDS, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -65,7 +68,7 @@ fn no_situation_leads_to_two_clusters_or_a_false_fork() {
         "second-process",
     ] {
         let seed = 0;
-        let outcome = run_with_flags(seed, RUN_SECONDS, &[&format!("--restores={situation}")]);
+        let outcome = run_with_flags(seed, IGNORED_SECONDS, &[&format!("--restores={situation}")]);
         assert_eq!(outcome.violations, [""; 0], "{situation}: {outcome:?}");
     }
 }
@@ -74,7 +77,7 @@ fn no_situation_leads_to_two_clusters_or_a_false_fork() {
 fn the_same_seed_gives_the_same_trace() {
     let seed = 11;
     let [first, second] =
-        [(); 2].map(|()| run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]));
+        [(); 2].map(|()| run_with_flags(seed, IGNORED_SECONDS, &["--restores=disks"]));
     assert!(first.acknowledged > 0, "{first:?}");
     // `trace` is the hash of all events of a run, and `notes` is their number.
     assert_eq!(

@@ -6,9 +6,14 @@
 
 use std::{fs, path::Path};
 
-/// Runs the simulation with the arguments in `line`, followed by `path` if there is one. Returns
-/// whether it succeeds, and its standard output.
-fn run_command(line: &str, path: Option<&Path>) -> (bool, String) {
+/// Runs the simulation with the arguments in `line`. Returns whether it succeeds, and its standard
+/// output.
+fn run_command(line: &str) -> (bool, String) {
+    run_command_with_path(line, None)
+}
+
+/// Like `run_command`, with `path` as the last argument if there is one.
+fn run_command_with_path(line: &str, path: Option<&Path>) -> (bool, String) {
     let output = crate::simulation_command()
         .args(line.split_whitespace())
         .args(path)
@@ -19,14 +24,14 @@ fn run_command(line: &str, path: Option<&Path>) -> (bool, String) {
 }
 
 #[track_caller]
-fn assert_summary(stdout: &str, start: &str) {
-    let last = stdout.lines().last().unwrap_or_default();
-    assert!(last.starts_with(start), "{stdout}");
+fn assert_summary(stdout: &str, expected_prefix: &str) {
+    let last_line = stdout.lines().last().unwrap_or_default();
+    assert!(last_line.starts_with(expected_prefix), "{stdout}");
 }
 
 #[test]
 fn the_first_seed_runs_even_if_the_budget_is_spent() {
-    let (is_success, stdout) = run_command("simulate --budget 0 --jobs 2 --busy --seconds 3", None);
+    let (is_success, stdout) = run_command("simulate --budget 0 --jobs 2 --busy --seconds 3");
     assert!(is_success, "{stdout}");
     assert_summary(&stdout, "1 seeds, 0 failed");
 }
@@ -37,7 +42,7 @@ fn a_planted_mistake_fails_and_its_plans_are_kept() {
     let keep_dir = dir.path().join("kept");
     let line = "simulate --from 3 --seeds 2 --budget 86400 --aimed power-cuts --plant flushed-early --keep";
 
-    let (is_success, stdout) = run_command(line, Some(&keep_dir));
+    let (is_success, stdout) = run_command_with_path(line, Some(&keep_dir));
     assert!(!is_success, "{stdout}");
     assert_summary(&stdout, "2 seeds, ");
     assert!(
@@ -45,11 +50,13 @@ fn a_planted_mistake_fails_and_its_plans_are_kept() {
         "{stdout}"
     );
 
+    // The saved plan reproduces the failure.
     let path = stdout
         .lines()
         .find_map(|line| line.strip_prefix("  plan: "));
     let path = Path::new(path.expect("a plan is named"));
-    let (is_success, stdout) = run_command("run 0 --plant flushed-early --plan", Some(path));
+    let (is_success, stdout) =
+        run_command_with_path("run 0 --plant flushed-early --plan", Some(path));
     assert!(
         !is_success && stdout.contains("strictly serializable"),
         "{stdout}"
@@ -61,7 +68,7 @@ fn a_run_that_times_out_fails_and_the_others_still_run() {
     let dir = tempfile::tempdir().expect("a directory");
     for mode in ["busy", "damage", "operators", "outage"] {
         let line = format!("simulate --from 7 --seeds 3 --jobs 2 --timeout 0 --{mode} --keep");
-        let (is_success, stdout) = run_command(&line, Some(dir.path()));
+        let (is_success, stdout) = run_command_with_path(&line, Some(dir.path()));
         assert!(!is_success, "{stdout}");
         assert!(
             stdout.contains("seed 9: the run died: killed after the timeout"),
@@ -71,8 +78,10 @@ fn a_run_that_times_out_fails_and_the_others_still_run() {
 
         let saved_plan = fs::read_to_string(dir.path().join(format!("{mode}-9.json")))
             .expect("the plan is kept");
-        assert_eq!(saved_plan, run_command(&format!("plan 9 --{mode}"), None).1);
-        assert_ne!(saved_plan, run_command("plan 9", None).1);
+        let (_, plan_with_mode) = run_command(&format!("plan 9 --{mode}"));
+        let (_, default_plan) = run_command("plan 9");
+        assert_eq!(saved_plan, plan_with_mode);
+        assert_ne!(saved_plan, default_plan);
     }
 }
 
@@ -87,7 +96,7 @@ fn wrong_arguments_are_refused_before_any_seed_runs() {
     ] {
         let failure_without_output = (false, String::new());
         assert_eq!(
-            run_command(&format!("simulate {flags}"), None),
+            run_command(&format!("simulate {flags}")),
             failure_without_output,
             "{flags}"
         );

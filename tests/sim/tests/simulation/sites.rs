@@ -8,13 +8,14 @@ use quorate_sim::{Drill, Outcome};
 /// Maximum number of seeds to try for a mistake.
 const SEEDS_MAX: u64 = 12;
 
-/// A seed selects its drill modulo the number of drills, so each `round` is another seed for it.
-fn run_drill(drill: Drill, round: u64, extra_flags: &[&str]) -> Outcome {
+/// Runs a seed that begins with `drill`. A seed selects its drill modulo the number of drills, and
+/// `seed_index` chooses among the seeds that select this one.
+fn run_drill(drill: Drill, seed_index: u64, extra_flags: &[&str]) -> Outcome {
     let first_seed = Drill::ALL
         .iter()
         .position(|other| *other == drill)
         .expect("all are listed") as u64;
-    let seed = (first_seed + round * Drill::ALL.len() as u64).to_string();
+    let seed = (first_seed + seed_index * Drill::ALL.len() as u64).to_string();
 
     let output = crate::simulation_command()
         .args(["run", &seed, "--sites", "--json"])
@@ -26,8 +27,9 @@ fn run_drill(drill: Drill, round: u64, extra_flags: &[&str]) -> Outcome {
 
 #[test]
 fn every_drill_runs_without_violations() {
+    let seed_index = 0;
     for drill in Drill::ALL {
-        let outcome = run_drill(drill, 0, &[]);
+        let outcome = run_drill(drill, seed_index, &[]);
         assert!(
             outcome.violations.is_empty() && outcome.acknowledged > 0,
             "{drill:?}: {outcome:?}"
@@ -37,8 +39,9 @@ fn every_drill_runs_without_violations() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
+    let seed_index = 1;
+    let [first, second] = [(); 2].map(|()| run_drill(Drill::Restore, seed_index, &[]));
     // `trace` is the hash of all events of a run, and `notes` is their number.
-    let [first, second] = [(); 2].map(|()| run_drill(Drill::Restore, 1, &[]));
     assert_eq!(
         (first.trace, first.notes, first.acknowledged),
         (second.trace, second.notes, second.acknowledged)
@@ -46,8 +49,8 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 fn assert_detected(mistake: &str, drill: Drill, expected_violation: &str) {
-    let mut violations =
-        (0..SEEDS_MAX).flat_map(|round| run_drill(drill, round, &["--plant", mistake]).violations);
+    let mut violations = (0..SEEDS_MAX)
+        .flat_map(|seed_index| run_drill(drill, seed_index, &["--plant", mistake]).violations);
     assert!(
         violations.any(|violation| violation.contains(expected_violation)),
         "{mistake} is not found"
@@ -55,7 +58,7 @@ fn assert_detected(mistake: &str, drill: Drill, expected_violation: &str) {
 }
 
 /// Makes a test for each mistake, from its name, the drill that finds it, and a part of the
-/// violation. `TESTED` lists the names.
+/// violation. `TESTED_MISTAKES` lists the names.
 macro_rules! detection_tests {
     ($($mistake:ident $drill:ident $violation:literal;)*) => {
         $(
@@ -65,12 +68,11 @@ macro_rules! detection_tests {
             }
         )*
 
-        const TESTED: &[&str] = &[$(stringify!($mistake)),*];
+        const TESTED_MISTAKES: &[&str] = &[$(stringify!($mistake)),*];
     };
 }
 
-/// Every run of the tests includes this module. The other mistakes are left to
-/// `scripts/test nightly`.
+/// These tests always run. Those of the other mistakes run only in `scripts/test nightly`.
 mod every_run {
     use quorate_planted::MULTI_SITE_MISTAKES;
 
@@ -82,7 +84,7 @@ mod every_run {
 
     #[test]
     fn every_mistake_has_a_test() {
-        let mut tested = [super::TESTED, TESTED].concat();
+        let mut tested = [super::TESTED_MISTAKES, TESTED_MISTAKES].concat();
         let mut planted = MULTI_SITE_MISTAKES.map(|mistake| mistake.name.replace('-', "_"));
         tested.sort_unstable();
         planted.sort_unstable();

@@ -1,5 +1,5 @@
-//! The entries for the public items of a library: the public path of a module or type, and then one
-//! thing that it has.
+//! Lists the public items of a library as lines of text. Each line, or entry, is the public path of
+//! a module or type, followed by one of its members or traits.
 //!
 //! ```text
 //! kv_wal struct Wal
@@ -24,8 +24,8 @@ use crate::Entries;
 use crate::folding::IMPLEMENTS;
 use crate::shapes::SHAPE_SEPARATOR;
 
-/// Traits that the compiler implements unasked, and that are unstable or change with any private
-/// field.
+/// Traits that the compiler implements automatically, and that are unstable or change with any
+/// private field.
 const IGNORED_AUTO_TRAITS: [&str; 6] = [
     "Freeze",
     "RefUnwindSafe",
@@ -35,7 +35,7 @@ const IGNORED_AUTO_TRAITS: [&str; 6] = [
     "UnwindSafe",
 ];
 
-/// The public items of the library that this file of rustdoc describes.
+/// The public items of the library that this rustdoc JSON file describes.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -44,14 +44,17 @@ pub fn list_items(json: &Path) -> anyhow::Result<Entries> {
     let mut entries = Entries::new();
 
     // An item comes before its members, once for each of its public paths.
-    let mut owners: HashMap<u32, Owner> = HashMap::new();
+    let mut owners_by_id: HashMap<u32, Owner> = HashMap::new();
     for item in api.items() {
-        let owner = item.parent_id().and_then(|parent| owners.get(&parent.0));
+        let owner = item
+            .parent_id()
+            .and_then(|parent| owners_by_id.get(&parent.0));
         if let Some(owner) = owner {
             entries.extend(item_entries(item, owner));
         }
-        let as_owner = Owner::new(item, owner);
-        owners.insert(item.id().0, as_owner);
+        // This item may in turn have members.
+        let item_as_owner = Owner::new(item, owner);
+        owners_by_id.insert(item.id().0, item_as_owner);
     }
     Ok(entries)
 }
@@ -74,7 +77,7 @@ pub fn list_shapes(json: &Path) -> anyhow::Result<Entries> {
     Ok(entries.collect())
 }
 
-/// What an item belongs to.
+/// The item that another item is a member of.
 struct Owner {
     /// The public path of a module, type, variant or trait.
     path: String,
@@ -85,6 +88,7 @@ struct Owner {
 impl Owner {
     fn new(item: &PublicItem, parent: Option<&Owner>) -> Owner {
         match parent {
+            // The members of an `impl` block are listed under the path of its type.
             Some(parent) if is_impl(item) => Owner {
                 path: parent.path.clone(),
                 is_trait_impl: item.tokens().any(|token| is_keyword(token, "for")),
@@ -96,7 +100,7 @@ impl Owner {
         }
     }
 
-    fn library(&self) -> &str {
+    fn crate_name(&self) -> &str {
         self.path.split("::").next().unwrap_or_default()
     }
 
@@ -117,12 +121,12 @@ fn is_impl(item: &PublicItem) -> bool {
 
 fn item_entries(item: &PublicItem, owner: &Owner) -> Vec<String> {
     let path = &owner.path;
-    let text = signature::render(item, owner.library(), owner.name());
+    let text = signature::render(item, owner.crate_name(), owner.name());
     if is_impl(item) {
         return Vec::from_iter(impl_entry(text.trim_start_matches("unsafe "), owner));
     }
 
-    // The trait dictates everything but the associated types.
+    // The members of a trait implementation follow from the trait, except for associated types.
     if owner.is_trait_impl && !text.starts_with("type ") {
         return Vec::new();
     }
@@ -137,15 +141,15 @@ fn item_entries(item: &PublicItem, owner: &Owner) -> Vec<String> {
 /// The entry for the header of an `impl` block, or `None` if users cannot rely on anything in it.
 fn impl_entry(text: &str, owner: &Owner) -> Option<String> {
     let Some((head, target)) = text.split_once(" for ") else {
-        // Without a trait, only the bounds say anything.
+        // An inherent `impl` block is listed only if it has bounds.
         return text
             .contains(": ")
             .then(|| format!("{} {text}", owner.path));
     };
 
-    let last_word = head.rsplit(' ').next().unwrap_or_default();
+    let trait_name = head.rsplit(' ').next().unwrap_or_default();
     // A negative implementation, such as `!Sync`, promises nothing.
-    if last_word.starts_with('!') || IGNORED_AUTO_TRAITS.contains(&last_word) {
+    if trait_name.starts_with('!') || IGNORED_AUTO_TRAITS.contains(&trait_name) {
         return None;
     }
 

@@ -33,7 +33,7 @@ pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
     result.with_context(|| format!("cannot read {}", json.display()))
 }
 
-/// Everything in a file that [`read`] has accepted.
+/// Parses a file into rustdoc's own types. Call [`read`] first, which reports a wrong format.
 pub(super) fn read_raw(json: &Path) -> anyhow::Result<Crate> {
     serde_json::from_slice(&std::fs::read(json)?)
         .with_context(|| format!("cannot read {}", json.display()))

@@ -6,7 +6,8 @@
 
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
-/// `None` for an item that can get new members, or has none.
+/// The shape of an item, or `None` if members can be added to it without breaking its users, or if
+/// it is a kind of item without members.
 pub(super) fn describe(id: Id, library: &Crate) -> Option<String> {
     let item = library.index.get(&id)?;
     if item.attrs.contains(&Attribute::NonExhaustive) {
@@ -44,7 +45,8 @@ pub(super) fn describe(id: Id, library: &Crate) -> Option<String> {
     }
 }
 
-/// `{ a, b }`. It is sorted, because programs do not depend on the order.
+/// Formats the names of members as `{ a, b }`. They are sorted, because programs do not depend on
+/// their order.
 fn format_members(members: &[Id], library: &Crate, is_listed: fn(&Item) -> bool) -> String {
     let members = members.iter().filter_map(|id| library.index.get(id));
     let listed = members.filter(|member| is_listed(member));
@@ -56,12 +58,13 @@ fn format_members(members: &[Id], library: &Crate, is_listed: fn(&Item) -> bool)
     format!("{{ {} }}", names.join(", "))
 }
 
-/// `(_, _)`, unless a field is private or hidden.
+/// Formats tuple fields as `(_, _)`. Returns `None` if a field is private or hidden.
 fn format_tuple_fields(fields: &[Option<Id>]) -> Option<String> {
     let are_public = fields.iter().all(Option::is_some);
     are_public.then(|| format!("({})", vec!["_"; fields.len()].join(", ")))
 }
 
+/// Whether a member of a trait has no default, so that implementations must define it.
 fn is_required(member: &Item) -> bool {
     match &member.inner {
         ItemEnum::Function(function) => !function.has_body,

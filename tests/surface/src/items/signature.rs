@@ -8,7 +8,8 @@ use public_api::tokens::Token;
 /// Types move between these crates from one version of Rust to the next.
 const STD_CRATES: [&str; 3] = ["alloc", "core", "std"];
 
-/// The text of an item that belongs to the type or module `owner` in `library`.
+/// The text of an item that belongs to the type or module `owner` in `library`. Type parameters
+/// become `T0`, `T1`, …, and lifetimes `'l0`, `'l1`, …, in the order in which they appear.
 pub(super) fn render(item: &PublicItem, library: &str, owner: &str) -> String {
     let mut generics = Vec::new();
     let mut lifetimes = Vec::new();
@@ -19,10 +20,10 @@ pub(super) fn render(item: &PublicItem, library: &str, owner: &str) -> String {
             SignaturePart::Other(Token::Annotation(_)) => {}
             SignaturePart::Other(Token::Generic(name)) if name == "Self" => text += owner,
             SignaturePart::Other(Token::Generic(name)) => {
-                text += &format!("T{}", intern(&mut generics, name))
+                text += &format!("T{}", find_or_insert(&mut generics, name))
             }
             SignaturePart::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
-                text += &format!("'l{}", intern(&mut lifetimes, name));
+                text += &format!("'l{}", find_or_insert(&mut lifetimes, name));
             }
             SignaturePart::Other(token) => text += token.text(),
         }
@@ -31,7 +32,8 @@ pub(super) fn render(item: &PublicItem, library: &str, owner: &str) -> String {
     text.trim_start().trim_start_matches("pub ").to_owned()
 }
 
-/// The first path in the text of an item. For a module, type, variant or trait, this is its own.
+/// The first path in the text of an item. For a module, type, variant or trait, this is the
+/// path of the item.
 pub(super) fn first_path(item: &PublicItem) -> String {
     let path = group_tokens(item).into_iter().find_map(|part| match part {
         SignaturePart::Path(segments) => Some(segments.join("::")),
@@ -45,7 +47,7 @@ enum SignaturePart<'a> {
     Other(&'a Token),
 }
 
-/// The tokens of an item, with those of each path taken together.
+/// The tokens of an item, with the segments of each path grouped into one part.
 fn group_tokens(item: &PublicItem) -> Vec<SignaturePart<'_>> {
     let mut parts = Vec::new();
     let mut tokens = item.tokens().peekable();
@@ -78,8 +80,8 @@ fn shorten_path(segments: &[&str], library: &str) -> String {
     }
 }
 
-/// Numbers names in the order in which they appear.
-fn intern<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
+/// Returns the index of `name` in `seen`, after appending it if it is new.
+fn find_or_insert<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
     if let Some(index) = seen.iter().position(|existing| *existing == name) {
         return index;
     }

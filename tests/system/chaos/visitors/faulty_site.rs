@@ -15,18 +15,18 @@ use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SiteBug {
-    /// The web app confirms a name first, and never gets to store it.
+    /// The web app confirms a name, but never stores it.
     ConfirmsBeforeStoring,
     /// The balancer sends all requests to the first web app.
     PrefersOneInstance,
-    /// The loser of a contested name gets a confirmation too.
+    /// A name that another visitor has already registered is confirmed again.
     ConfirmsTakenName,
     /// The confirmation has another timestamp than the entry.
     ConfirmsWrongTime,
     /// The events of the live list have no rows.
     SendsEmptyEvents,
     /// The health checks succeed, but the form does not open.
-    DeadForm,
+    FormReturnsError,
 }
 
 struct Proxy {
@@ -35,8 +35,8 @@ struct Proxy {
     upstream: String,
 }
 
-/// Returns a program for `--binary` that moves the balancer's HTTP port. The proxy then listens on
-/// the original one.
+/// Starts the proxy, and returns a wrapper of `quorate` for `--binary`. The wrapper logs its
+/// arguments and moves the balancer's HTTP port, so that the proxy can listen on the original one.
 pub(super) fn plant_bugs(dir: &Path, bugs: &'static [SiteBug]) -> PathBuf {
     let balancer = format!("127.0.0.1:{}", free_ports(1));
     let script = format!(
@@ -79,12 +79,12 @@ async fn serve(command_log: PathBuf, balancer: String, bugs: &'static [SiteBug])
         upstream,
     };
     let router = axum::Router::new()
-        .fallback(respond)
+        .fallback(handle_request)
         .with_state(Arc::new(proxy));
     axum::serve(listener, router).await.unwrap();
 }
 
-/// Waits until a server has been started with this flag.
+/// Waits until a server has been started with this flag, and returns the flag's first value.
 async fn wait_for_flag_value(command_log: &Path, flag: &str) -> String {
     eventually(flag, || async {
         let log = fs::read_to_string(command_log).unwrap_or_default();
@@ -97,7 +97,7 @@ async fn wait_for_flag_value(command_log: &Path, flag: &str) -> String {
     .await
 }
 
-async fn respond(State(proxy): State<Arc<Proxy>>, request: Parts, body: Bytes) -> Response {
+async fn handle_request(State(proxy): State<Arc<Proxy>>, request: Parts, body: Bytes) -> Response {
     let response = proxy.respond(request, body).await;
     response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
 }
@@ -109,7 +109,7 @@ impl Proxy {
         let name = String::from_utf8_lossy(&body).replace("name=", "");
         let confirmation = Redirect::to(&format!("/?registered={name}")).into_response();
 
-        if self.has_bug(SiteBug::DeadForm) && path == "/" {
+        if self.has_bug(SiteBug::FormReturnsError) && path == "/" {
             return Ok((StatusCode::INTERNAL_SERVER_ERROR, "out of order").into_response());
         }
         if self.has_bug(SiteBug::ConfirmsBeforeStoring) && !name.is_empty() {
@@ -149,8 +149,8 @@ impl Proxy {
     }
 
     fn rewrite_events(&self, response: reqwest::Response) -> Body {
-        // A line that begins with a colon is a comment.
-        let field = if self.has_bug(SiteBug::SendsEmptyEvents) {
+        // In server-sent events, a line that begins with a colon is a comment.
+        let line_prefix = if self.has_bug(SiteBug::SendsEmptyEvents) {
             ":"
         } else {
             "data:"
@@ -162,7 +162,7 @@ impl Proxy {
                 let chunk = response.chunk().await?;
                 reqwest::Result::Ok(chunk.map(|chunk| {
                     (
-                        String::from_utf8_lossy(&chunk).replace("data:", field),
+                        String::from_utf8_lossy(&chunk).replace("data:", line_prefix),
                         response,
                     )
                 }))
