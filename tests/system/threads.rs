@@ -8,20 +8,20 @@ use quorate_harness::{
     runtime_threads,
 };
 
-use crate::demo::PORT_COUNT;
+use crate::demo::PORT_COUNT as DEMO_PORT_COUNT;
 
-const VARIABLE: &str = "TOKIO_WORKER_THREADS";
+const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 const INVALID_VALUE_MESSAGE: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
 const MANY_WORKERS: usize = 50;
 
-fn environment(value: &str) -> Vec<(String, String)> {
-    vec![(VARIABLE.to_owned(), value.to_owned())]
+fn environment_with_threads(value: &str) -> Vec<(String, String)> {
+    vec![(THREADS_VARIABLE.to_owned(), value.to_owned())]
 }
 
 /// Starts a node and a balancer with this value of the variable, and waits until both are ready.
 async fn start_servers(value: &str) -> (Cluster, Process) {
     let cluster = Launcher::new(1)
-        .environment(environment(value))
+        .environment(environment_with_threads(value))
         .start()
         .await;
 
@@ -35,14 +35,15 @@ async fn start_servers(value: &str) -> (Cluster, Process) {
         format!("--listen-http={http}"),
         format!("--listen-stats={stats}"),
     ]);
-    balancer.program().environment = environment(value);
+    balancer.program().environment = environment_with_threads(value);
 
     balancer.start_again();
     balancer.until_ok(&format!("http://{stats}/readyz")).await;
     (cluster, balancer)
 }
 
-/// Polls, because a thread sets its own name after it has started.
+/// Waits until the process has [`MANY_WORKERS`] workers, plus some threads for blocking work. It
+/// has to poll, because a thread sets its name only after it has started.
 async fn wait_for_many_workers(pid: u32) {
     eventually("the worker threads", || async {
         let count = runtime_threads(pid);
@@ -58,19 +59,19 @@ async fn wait_for_many_workers(pid: u32) {
 
 /// Runs a command of the client that needs no server.
 fn run_client(value: &str) -> Finished {
-    quorate().arg("version").env(VARIABLE, value).run()
+    quorate().arg("version").env(THREADS_VARIABLE, value).run()
 }
 
 #[tokio::test]
 async fn nodes_and_balancers_have_the_requested_number_of_workers() {
-    for (value, has_many) in [
+    for (value, expects_many_workers) in [
         // Surrounding white space, such as a Windows line ending, must be ignored.
         (format!(" {MANY_WORKERS}\r"), true),
         ("1".to_owned(), false),
     ] {
         let (cluster, balancer) = start_servers(&value).await;
         for server in [&cluster.nodes[0], &balancer] {
-            if has_many {
+            if expects_many_workers {
                 wait_for_many_workers(server.pid()).await;
             } else {
                 assert!(
@@ -79,7 +80,7 @@ async fn nodes_and_balancers_have_the_requested_number_of_workers() {
                     server.name
                 );
             }
-            assert!(!server.log().contains(VARIABLE), "{}", server.log());
+            assert!(!server.log().contains(THREADS_VARIABLE), "{}", server.log());
         }
     }
 }
@@ -97,7 +98,7 @@ async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
 
 #[test]
 fn other_commands_refuse_an_invalid_value_but_only_warn_of_a_large_one() {
-    for (value, code, is_reported) in [
+    for (value, exit_code, is_reported) in [
         ("0", 1, true),
         ("many", 1, true),
         ("1000000", 0, true),
@@ -106,7 +107,7 @@ fn other_commands_refuse_an_invalid_value_but_only_warn_of_a_large_one() {
     ] {
         let output = run_client(value);
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{value:?}: {stderr}");
+        assert_eq!(output.status.code(), Some(exit_code), "{value:?}: {stderr}");
         assert_eq!(
             stderr.contains(INVALID_VALUE_MESSAGE),
             is_reported,
@@ -121,19 +122,20 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     let dir = tempfile::tempdir().unwrap();
     let mut demo = Process::prepared("demo", dir.path(), vec!["demo".to_owned()]);
     demo.add_flags(["--nodes=1", "--no-web-apps", "--ephemeral"]);
-    demo.add_flags([format!("--base-port={}", free_ports(PORT_COUNT))]);
+    demo.add_flags([format!("--base-port={}", free_ports(DEMO_PORT_COUNT))]);
     let tmpdir_variable = ("TMPDIR".to_owned(), dir.path().display().to_string());
     demo.program().environment = [
-        environment(&MANY_WORKERS.to_string()),
+        environment_with_threads(&MANY_WORKERS.to_string()),
         vec![tmpdir_variable],
     ]
     .concat();
     demo.start_again();
 
     let pid = eventually("the node's process ID", || async {
+        // The demo prints `(process PID)` after each server that it starts.
         let log = demo.log();
-        let (_, after) = log.split_once("(process ").ok_or_else(|| log.clone())?;
-        let (digits, _) = after.split_once([',', ')']).ok_or_else(|| log.clone())?;
+        let (_, from_pid) = log.split_once("(process ").ok_or_else(|| log.clone())?;
+        let (digits, _) = from_pid.split_once([',', ')']).ok_or_else(|| log.clone())?;
         Ok(digits.parse::<u32>().unwrap())
     })
     .await;

@@ -1,15 +1,12 @@
 //! TLS between real processes, also with openssl, curl and etcd.
-//!
-//! `oracle` locates the real etcd programs. `Wanted` describes a certificate that the test CA
-//! issues, by default for localhost.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use kv_tls::testing::{Authority, Wanted};
+use kv_tls::testing::{Authority, Wanted as CertificateOptions};
 use quorate_harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
-use quorate_oracle as oracle;
+use quorate_oracle as real_etcd;
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
 /// output, or its error messages if it failed.
@@ -17,7 +14,7 @@ fn run_script(dir: &Path, script: &str) -> Result<String, String> {
     let path = format!(
         "{}:{}:{}",
         quorate_dir().display(),
-        oracle::dir().display(),
+        real_etcd::dir().display(),
         std::env::var("PATH").unwrap()
     );
     Command::new("bash")
@@ -49,14 +46,14 @@ enum ServerKind {
 /// Quorate, and etcd if it is installed.
 fn available_servers() -> Vec<ServerKind> {
     let mut kinds = vec![ServerKind::Node];
-    if oracle::is_installed() {
+    if real_etcd::is_installed() {
         kinds.push(ServerKind::Etcd);
     }
     kinds
 }
 
-/// Starts a cluster with flags as a shell in `dir` reads them. Returns it with the client port of
-/// its first member.
+/// Starts a cluster with additional `flags`, which a shell expands with `dir` as its working
+/// directory. Returns the cluster and the client port of its first member.
 fn start_cluster(dir: &Path, server: ServerKind, members: usize, flags: &str) -> (Cluster, u16) {
     let launcher = Launcher::new(members).https();
     let mut cluster = match server {
@@ -64,6 +61,7 @@ fn start_cluster(dir: &Path, server: ServerKind, members: usize, flags: &str) ->
         ServerKind::Etcd => launcher.etcd().prepare(),
     };
 
+    // Each member runs as `sh -c SCRIPT DIR COMMAND...`, so `$0` is `dir` and `$@` is its command.
     let script = format!(r#"cd "$0" && exec "$@" {flags}"#);
     for node in &mut cluster.nodes {
         node.program().prefix = ["/bin/sh", "-c", &script, dir.to_str().unwrap()]
@@ -89,8 +87,11 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
         "quorate certs certs --host 'a.example,*.b.example' && cp certs/*-ca.pem .",
     )
     .unwrap();
+    // The second run adds a host and a user. It must keep the CAs, which were copied above.
     let output = run_script(dir, "quorate certs certs --host 10.0.0.7 --user alice").unwrap();
 
+    // The CAs are unchanged, and only their owner can read the keys. Each certificate is valid for
+    // its purpose and hosts, and the peer CA does not vouch for a client.
     let checks = "cmp client-ca.pem certs/client-ca.pem; cmp peer-ca.pem certs/peer-ca.pem
         [ \"$(stat -c %a certs/*-key.pem | sort -u)\" = 600 ]
         verify() { openssl verify -x509_strict -CAfile \"certs/$1-ca.pem\" \"${@:3}\" \"certs/$2.pem\"; }
@@ -123,6 +124,7 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
     )
     .unwrap();
 
+    // The peer port accepts only the peer certificate.
     let call_peer_port = |cert: &str| {
         let url = format!("https://localhost:{peer_port}/quorate/hello");
         run_script(
@@ -137,6 +139,7 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
         call_peer_port(client).unwrap_err();
     }
 
+    // The node has logged no warning about its CAs or its peer port, which would name these flags.
     let log = cluster.nodes[0].log();
     assert!(
         !log.contains("--trusted-ca-file") && !log.contains("--listen-peer-urls"),
@@ -149,14 +152,14 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
 async fn members_can_use_a_separate_peer_client_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let certificates = "new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$1 \
+    let create_certificates = "new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$1 \
             -keyout $1-key.pem -out $1.pem \"${@:2}\"; }
         new ca
         for use in server client; do
             new $use -CA ca.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=${use}Auth \
                 -addext subjectAltName=IP:127.0.0.1
         done";
-    run_script(dir, certificates).unwrap();
+    run_script(dir, create_certificates).unwrap();
 
     let flags = "--cert-file server.pem --key-file server-key.pem --peer-trusted-ca-file ca.pem --peer-client-cert-auth \
         --peer-cert-file server.pem --peer-key-file server-key.pem \
@@ -166,7 +169,7 @@ async fn members_can_use_a_separate_peer_client_certificate() {
     run_until_success(dir, &put, &mut cluster.nodes).await;
 }
 
-/// `openssl req -x509` creates a self-signed CA certificate. All parts accept it, as with etcd.
+/// `openssl req -x509` creates a self-signed CA certificate. All programs accept it, as with etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn self_signed_certificate_is_accepted_by_all_programs() {
     let dir = tempfile::tempdir().unwrap();
@@ -182,16 +185,18 @@ async fn self_signed_certificate_is_accepted_by_all_programs() {
         --peer-cert-file cert.pem --peer-key-file key.pem --peer-trusted-ca-file cert.pem --peer-client-cert-auth";
     for server in available_servers() {
         let (mut cluster, client_port) = start_cluster(dir, server, 2, flags);
-        let client = "--cacert cert.pem --cert cert.pem --key key.pem";
-        let put = format!("quorate put k v --endpoints https://localhost:{client_port} {client}");
+        let client_flags = "--cacert cert.pem --cert cert.pem --key key.pem";
+        let put =
+            format!("quorate put k v --endpoints https://localhost:{client_port} {client_flags}");
         run_until_success(dir, &put, &mut cluster.nodes).await;
-        if oracle::is_installed() {
+        if real_etcd::is_installed() {
             let get = format!(
-                "etcdctl get k --print-value-only --endpoints https://localhost:{client_port} {client}"
+                "etcdctl get k --print-value-only --endpoints https://localhost:{client_port} {client_flags}"
             );
             assert_eq!(run_script(dir, &get).unwrap(), "v\n");
         }
 
+        // A client without a certificate is rejected.
         run_script(
             dir,
             &format!("quorate get k --endpoints https://localhost:{client_port} --cacert cert.pem"),
@@ -212,27 +217,25 @@ async fn self_signed_certificate_is_accepted_by_all_programs() {
 /// to the balancer.
 async fn check_balancer_and_web_app(dir: &Path, node_port: u16) {
     let port = free_ports(4);
+    let (http_port, stats_port, web_port) = (port + 1, port + 2, port + 3);
     let file = |name: &str| dir.join(name).display().to_string();
     let cert = file("cert.pem");
     let key = file("key.pem");
 
     let start = |name: &str, line: String| Process::start(name, dir, line.split_whitespace());
     let balancer = format!(
-        "balancer --listen-client 127.0.0.1:{port} --listen-http 127.0.0.1:{} --listen-stats 127.0.0.1:{} \
+        "balancer --listen-client 127.0.0.1:{port} --listen-http 127.0.0.1:{http_port} --listen-stats 127.0.0.1:{stats_port} \
          --seed https://localhost:{node_port} --backend-cacert {cert} --backend-cert {cert} --backend-key {key} \
-         --cert-file {cert} --key-file {key} --trusted-ca-file {cert}",
-        port + 1,
-        port + 2
+         --cert-file {cert} --key-file {key} --trusted-ca-file {cert}"
     );
     let web = format!(
-        "web --listen 127.0.0.1:{} --endpoints https://localhost:{port} --cacert {cert} --cert {cert} --key {key}",
-        port + 3
+        "web --listen 127.0.0.1:{web_port} --endpoints https://localhost:{port} --cacert {cert} --cert {cert} --key {key}"
     );
 
     let mut processes = [start("balancer", balancer), start("web", web)];
     run_until_success(
         dir,
-        &format!("quorate health http://127.0.0.1:{}/readyz", port + 3),
+        &format!("quorate health http://127.0.0.1:{web_port}/readyz"),
         &mut processes,
     )
     .await;
@@ -247,6 +250,7 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
     run_script(dir, "quorate certs certs --host a.example --user node").unwrap();
     let flags = "--cert-file certs/server.pem --key-file certs/server-key.pem --trusted-ca-file certs/client-ca.pem \
         --peer-cert-file certs/server.pem --peer-key-file certs/server-key.pem --peer-trusted-ca-file certs/client-ca.pem";
+    // Each restriction, with the certificates that the peer port accepts under it.
     let restrictions = [
         ("", ["user-root", "user-node", "server"].as_slice()),
         ("--peer-cert-allowed-cn node", &["user-node"]),
@@ -312,13 +316,13 @@ async fn node_warns_about_an_unauthenticated_peer_port() {
     assert!(nodes[0].log().contains(&warning), "{}", nodes[0].log_tail());
 }
 
-/// Starts a balancer with the flags in which `DIR` stands for `dir`. Returns it with its ports for
-/// clients and statistics.
+/// Starts a balancer with `flags`, in which `DIR` stands for `dir`. Returns the process, its client
+/// port and its statistics port.
 async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
-    let client = free_ports(2);
-    let stats_port = client + 1;
+    let client_port = free_ports(2);
+    let stats_port = client_port + 1;
     let line = format!(
-        "balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats_port} {flags}"
+        "balancer --listen-client 127.0.0.1:{client_port} --listen-stats 127.0.0.1:{stats_port} {flags}"
     );
     let args = line
         .split(' ')
@@ -328,7 +332,7 @@ async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
     balancer
         .until_ok(&format!("http://127.0.0.1:{stats_port}/livez"))
         .await;
-    (balancer, client, stats_port)
+    (balancer, client_port, stats_port)
 }
 
 #[tokio::test]
@@ -336,14 +340,15 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let ca = Authority::new(dir, "ca");
-    let [_, revoked] = ["good", "lost"].map(|name| ca.issue(name, Wanted::default()));
+    let [_, revoked] = ["good", "lost"].map(|name| ca.issue(name, CertificateOptions::default()));
     ca.issue(
         "stranger",
-        Wanted {
+        CertificateOptions {
             host: Some("elsewhere"),
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
+    // Revoking no certificate writes an empty revocation list.
     let crl_path = ca.revoke(&[]);
 
     let flags = format!(
@@ -376,7 +381,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
 }
 
 /// Writes `old.pem` and `old-key.pem`: a self-signed certificate that has 10 of its 365 days left.
-fn write_old_certificate(dir: &Path) {
+fn write_expiring_certificate(dir: &Path) {
     let day = Duration::from_secs(24 * 3600);
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -395,7 +400,7 @@ fn write_old_certificate(dir: &Path) {
 async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    write_old_certificate(dir);
+    write_expiring_certificate(dir);
 
     let server_flags =
         "--cert-file DIR/old.pem --key-file DIR/old-key.pem --trusted-ca-file DIR/old.pem";
@@ -412,6 +417,8 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
     );
     let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
 
+    // The node and the balancer each warn about their client's certificate. The balancer also warns
+    // about the files in its own flags.
     let status = format!(
         "quorate status --endpoints https://127.0.0.1:{port} --cacert old.pem --cert old.pem --key old-key.pem \
          | grep -F '[client-certificate-expires]'"

@@ -1,5 +1,5 @@
-//! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are
-//! those of etcd 3.7.1.
+//! Tests the response fields, metrics and etcdctl flags that etcd has added since 3.5. The expected
+//! values are those of etcd 3.7.1.
 
 use quorate_harness::{Cluster, Execute, Launcher, client_command};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ impl TestNode {
         }
     }
 
-    /// The output of a command, or its error.
+    /// Runs the client with the arguments in `line`, and returns its output or its error message.
     fn run_with_input(&self, line: &str, input: &str) -> Result<String, String> {
         client_command(&self.url, line)
             .run_with_input(input.as_bytes())
@@ -66,7 +66,7 @@ async fn get_text(url: &str, path: &str) -> String {
 
 #[tokio::test]
 async fn the_version_is_the_same_everywhere() {
-    for (flags, server, minor) in [
+    for (flags, full_version, minor_version) in [
         (&[][..], "3.7.1", "3.7"),
         (&["--etcd-version=3.5"], "3.5.33", "3.5"),
     ] {
@@ -75,16 +75,16 @@ async fn the_version_is_the_same_everywhere() {
         let peer_url = members["members"][0]["peerURLs"][0].as_str().unwrap();
         for url in [&node.url, peer_url] {
             let version: Value = serde_json::from_str(&get_text(url, "version").await).unwrap();
-            assert_eq!(version["etcdserver"], server);
-            assert_eq!(version["etcdcluster"], format!("{minor}.0"));
+            assert_eq!(version["etcdserver"], full_version);
+            assert_eq!(version["etcdcluster"], format!("{minor_version}.0"));
         }
 
         let status = node.post("maintenance/status", json!({})).await;
-        assert_eq!(status["version"], server);
-        assert_eq!(status["storageVersion"], format!("{minor}.0"));
+        assert_eq!(status["version"], full_version);
+        assert_eq!(status["storageVersion"], format!("{minor_version}.0"));
         node.assert_metrics(&[
-            &format!(r#"etcd_server_version{{server_version="{server}"}} 1"#),
-            &format!(r#"etcd_cluster_version{{cluster_version="{minor}"}} 1"#),
+            &format!(r#"etcd_server_version{{server_version="{full_version}"}} 1"#),
+            &format!(r#"etcd_cluster_version{{cluster_version="{minor_version}"}} 1"#),
         ])
         .await;
     }
@@ -103,6 +103,7 @@ async fn requests_and_alarms_have_metrics() {
     node.assert_fails("get a --rev 77", "future");
     node.run("defrag");
 
+    // Metrics show the member ID in hexadecimal, so 31 appears as `1f`.
     let alarm = |action| json!({"action": action, "memberID": "31", "alarm": "CORRUPT"});
     node.post("maintenance/alarm", alarm("ACTIVATE")).await;
     node.assert_metrics(&[

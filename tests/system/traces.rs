@@ -1,4 +1,5 @@
-//! OpenTelemetry's variables, with a collector that reads spans with the protocol's own types.
+//! Tests how nodes and balancers export traces under OpenTelemetry's environment variables. A mock
+//! collector decodes the spans with the official OTLP types.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -12,7 +13,7 @@ use http_body_util::BodyExt;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
-use kv_tls::{Allowed, Flags, Protocols, ServerFiles, ServerTls};
+use kv_tls::{Allowed, Flags as FlagNames, Protocols, ServerFiles, ServerTls};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -88,15 +89,16 @@ impl Collector {
             drain_timeout: Duration::ZERO,
         };
 
-        let shared = collector.clone();
+        let collector_for_connections = collector.clone();
         tokio::spawn(port.serve(listener, move |_| {
-            let collector = shared.clone();
+            let collector = collector_for_connections.clone();
             move |request| collector.clone().handle_request(request.map(Body::new))
         }));
         collector
     }
 
     async fn handle_request(self, request: Request<Body>) -> Response<Body> {
+        // An export over gRPC.
         if request.uri().path().starts_with("/opentelemetry.") {
             let mut server =
                 TraceServiceServer::new(self).accept_compressed(CompressionEncoding::Gzip);
@@ -105,6 +107,7 @@ impl Collector {
 
         let (head, body) = request.into_parts();
         let mut body = body.collect().await.unwrap().to_bytes().to_vec();
+        // A request that the balancer has forwarded to its backend.
         if head.uri.path() != "/v1/traces" {
             let headers = head.headers.iter();
             let headers: Value = headers
@@ -121,6 +124,7 @@ impl Collector {
                 .unwrap();
         }
 
+        // An export over HTTP.
         if head.headers.contains_key("content-encoding") {
             let compressed = std::mem::take(&mut body);
             flate2::read::GzDecoder::new(&compressed[..])
@@ -194,7 +198,8 @@ impl Server {
                 port + 1,
                 port + 2
             )
-}).await
+        })
+        .await
     }
 
     async fn start_node(variables: &[&str]) -> Server {
@@ -203,12 +208,13 @@ impl Server {
                 "node --data-dir data --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:{}",
                 port + 1
             )
-}).await
+        })
+        .await
     }
 
-    /// `flags` gets the first of three free ports. In its result, the word `data` stands for a
-    /// temporary data directory.
-    async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
+    /// Runs `env VARIABLES quorate ARGS`, and waits until the server is ready. `make_args` gets the
+    /// first of three free ports. In its result, the word `data` stands for a temporary directory.
+    async fn start(variables: &[&str], make_args: impl Fn(u16) -> String) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(3);
         let mut args: Vec<String> = variables
@@ -216,7 +222,7 @@ impl Server {
             .map(|&variable| variable.to_owned())
             .collect();
         args.push(quorate_path().to_owned());
-        args.extend(flags(port).split(' ').map(|word| match word {
+        args.extend(make_args(port).split(' ').map(|word| match word {
             "data" => dir.path().join(word).display().to_string(),
             _ => word.to_owned(),
         }));
@@ -236,8 +242,8 @@ impl Server {
         server
     }
 
-    /// The headers that the backend gets for a request with these.
-    async fn forwarded_headers(
+    /// Sends a request through the balancer, and returns the headers that the backend received.
+    async fn send_and_echo_headers(
         &self,
         path: &str,
         headers: &[(&str, &str)],
@@ -261,9 +267,11 @@ async fn start_tls_collector(dir: &Path) -> Collector {
         cert: dir.join("server.pem"),
         key: dir.join("server-key.pem"),
         trusted_ca: Some(dir.join("client-ca.pem")),
+        // Any name in a client certificate is allowed.
         allowed: Allowed::default(),
         protocols: Protocols::default(),
-        flags: Flags {
+        // The names of flags are needed only for error messages.
+        flags: FlagNames {
             cert: "",
             key: "",
             ca: "",
@@ -285,7 +293,7 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
         )
     };
 
-    for (protocol, content_type, encoding) in [
+    for (protocol, content_type, encoding_header) in [
         ("", "application/json", "content-encoding"),
         (
             "http/protobuf",
@@ -294,7 +302,8 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
         ),
         ("grpc", "application/grpc", "grpc-encoding"),
     ] {
-        // As `docker --env-file` passes on a file that was saved on Windows.
+        // The values keep their quotes and `\r`, as when `docker --env-file` reads a file that was
+        // saved on Windows.
         let variables = [
             &format!(
                 "OTEL_EXPORTER_OTLP_ENDPOINT=\"https://{}\"\r",
@@ -312,7 +321,7 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
         ];
 
         let balancer = Server::start_balancer(&backend, &variables).await;
-        let id = &balancer.forwarded_headers("/", &[]).await["x-request-id"];
+        let id = &balancer.send_and_echo_headers("/", &[]).await["x-request-id"];
         let ExportedSpan {
             headers,
             resource,
@@ -321,7 +330,7 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
 
         assert_eq!(&hex(&span.trace_id), id);
         assert_eq!(headers["content-type"], content_type);
-        assert_eq!(headers[encoding], "gzip");
+        assert_eq!(headers[encoding_header], "gzip");
 
         let custom_headers = headers
             .iter()
@@ -357,7 +366,7 @@ async fn the_span_of_a_request_follows_the_conventions() {
     ];
 
     let forwarded = balancer
-        .forwarded_headers("/fail?token=secret", &headers)
+        .send_and_echo_headers("/fail?token=secret", &headers)
         .await;
     let span = collector.wait_for_span("url.path", "/fail").await.span;
 
@@ -381,15 +390,16 @@ async fn the_span_of_a_request_follows_the_conventions() {
     });
     assert_eq!(attributes_to_json(&span.attributes), expected);
 
-    // The state of an invalid context does not belong to the new trace.
+    // An invalid `traceparent` starts a new sampled trace, which does not inherit `tracestate`.
     let forwarded = balancer
-        .forwarded_headers("/", &[("traceparent", "x"), headers[1]])
+        .send_and_echo_headers("/", &[("traceparent", "x"), ("tracestate", "vendor=1")])
         .await;
     assert!(forwarded["traceparent"].ends_with("-01") && !forwarded.contains_key("tracestate"));
 
+    // A parent that is not sampled is forwarded unchanged.
     let unsampled = traceparent("00");
     let forwarded = balancer
-        .forwarded_headers("/", &[("traceparent", &unsampled)])
+        .send_and_echo_headers("/", &[("traceparent", &unsampled)])
         .await;
     assert_eq!(forwarded["traceparent"], unsampled);
 }
@@ -416,7 +426,7 @@ async fn balancer_forwards_the_context_of_unrecorded_traces_unchanged() {
         ],
     ] {
         let mut balancer = Server::start_balancer(&collector, variables).await;
-        let forwarded = balancer.forwarded_headers("/", &[]).await;
+        let forwarded = balancer.send_and_echo_headers("/", &[]).await;
         assert!(forwarded.contains_key("x-request-id") && !forwarded.contains_key("traceparent"));
 
         // A parent that is not sampled, one that is, one of a future version, and an invalid one.
@@ -427,7 +437,7 @@ async fn balancer_forwards_the_context_of_unrecorded_traces_unchanged() {
             "x".into(),
         ] {
             let forwarded = balancer
-                .forwarded_headers("/", &[("traceparent", &parent), ("tracestate", "a=1")])
+                .send_and_echo_headers("/", &[("traceparent", &parent), ("tracestate", "a=1")])
                 .await;
             assert_eq!(
                 (&forwarded["traceparent"], &*forwarded["tracestate"]),
@@ -457,12 +467,13 @@ async fn a_node_records_the_calls_of_a_trace() {
 
     // The first call belongs to no trace, and must not be recorded. The third asks for a future
     // revision. That is the client's error, so it does not mark the span as failed.
-    client.range(range_request(0)).await.unwrap();
+    let (latest_revision, future_revision) = (0, 1 << 40);
+    client.range(range_request(latest_revision)).await.unwrap();
     let context = quorate_trace::Context::new();
-    quorate_trace::within(context, client.range(range_request(0)))
+    quorate_trace::within(context, client.range(range_request(latest_revision)))
         .await
         .unwrap();
-    quorate_trace::within(context, client.range(range_request(1 << 40)))
+    quorate_trace::within(context, client.range(range_request(future_revision)))
         .await
         .unwrap_err();
 
@@ -517,7 +528,7 @@ async fn node_starts_despite_invalid_tracing_variables() {
 async fn a_collector_that_fails_causes_one_warning() {
     let backend = Collector::start(Security::Plain).await;
     let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (address, timeout, expected_error) in [
+    for (address, timeout_ms, expected_error) in [
         (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
         (
             format!("{}/fail", backend.address),
@@ -532,7 +543,7 @@ async fn a_collector_that_fails_causes_one_warning() {
     ] {
         let variables = [
             &*format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://me:secret@{address}"),
-            &format!("OTEL_EXPORTER_OTLP_TIMEOUT={timeout}"),
+            &format!("OTEL_EXPORTER_OTLP_TIMEOUT={timeout_ms}"),
             "OTEL_BSP_MAX_QUEUE_SIZE=2",
         ];
 
@@ -540,7 +551,7 @@ async fn a_collector_that_fails_causes_one_warning() {
         balancer.process.until_logged("cannot export traces").await;
         // More requests produce more spans that cannot be exported, but no further warning.
         for _ in 0..20 {
-            balancer.forwarded_headers("/", &[]).await;
+            balancer.send_and_echo_headers("/", &[]).await;
         }
         balancer.stop().await;
 
@@ -560,10 +571,11 @@ async fn a_collector_that_fails_causes_one_warning() {
 #[tokio::test]
 async fn shutdown_flushes_pending_spans_with_a_timeout() {
     let collector = Collector::start(Security::Plain).await;
+    // With an export interval of a day, only the shutdown exports the span.
     let long_delay = "OTEL_BSP_SCHEDULE_DELAY=86400000";
     let mut balancer =
         Server::start_balancer(&collector, &[&collector.endpoint_variable(), long_delay]).await;
-    balancer.forwarded_headers("/last", &[]).await;
+    balancer.send_and_echo_headers("/last", &[]).await;
     assert!(collector.spans.lock().is_empty());
     balancer.stop().await;
     collector.wait_for_span("url.path", "/last").await;

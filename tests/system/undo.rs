@@ -13,7 +13,7 @@ use quorate_harness::{Cluster, Execute, Launcher, eventually, put, quorate};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// This many values of `VALUE_BYTES` exceed the size limit of one revision.
+/// Together, `KEY_COUNT` values of `VALUE_BYTES` each exceed the size limit of one revision.
 const KEY_COUNT: usize = 320;
 const VALUE_BYTES: usize = 100_000;
 
@@ -51,6 +51,7 @@ fn run_expecting_error(cluster: &Cluster, line: &str) -> String {
     output.text()
 }
 
+/// A value of `VALUE_BYTES` that repeats the four digits of `number`.
 fn large_value(number: usize) -> String {
     format!("{number:04}").repeat(VALUE_BYTES / 4)
 }
@@ -89,6 +90,7 @@ async fn read_key_values(cluster: &Cluster) -> Vec<(Bytes, Bytes)> {
     kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
 }
 
+/// Waits until an undo in parts has made the number of keys under `app/` meet `condition`.
 async fn wait_for_key_count(cluster: &Cluster, condition: fn(usize) -> bool) {
     eventually("a part", || async {
         if condition(count_keys(cluster).await?) {
@@ -126,12 +128,13 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
         .spawn()
         .unwrap();
     // Kills the leader once the undo has begun to restore keys.
-    wait_for_key_count(&cluster, |keys| keys > 3).await;
+    wait_for_key_count(&cluster, |count| count > 3).await;
     cluster.nodes[leader].kill();
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", combined_output(&output));
 
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    // The undo has left the later write to `app/0300` in place, and restored all other keys.
     assert_eq!(report["kept"], 1);
     let expected = (0..KEY_COUNT).map(|n| {
         if n == 300 {
@@ -148,6 +151,7 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
             .eq(expected)
     );
 
+    // The history labels the undo's revisions, and a second undo of the deletion recognizes them.
     assert!(
         run(&cluster, "history app/ --prefix --limit 1")
             .contains(&format!("(undo of {delete_revision}, in parts)"))
@@ -161,10 +165,13 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
     // the later write remains.
     let undo_all_parts = format!("undo {} --all-parts --yes", report["revision"]);
     let child = client_command(&cluster, &undo_all_parts).spawn().unwrap();
-    wait_for_key_count(&cluster, |keys| keys < KEY_COUNT).await;
+    wait_for_key_count(&cluster, |count| count < KEY_COUNT).await;
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    let interrupted = combined_output(&child.wait_with_output().unwrap());
-    assert!(interrupted.contains("stopped halfway"), "{interrupted}");
+    let interrupted_output = combined_output(&child.wait_with_output().unwrap());
+    assert!(
+        interrupted_output.contains("stopped halfway"),
+        "{interrupted_output}"
+    );
 
     run(&cluster, &undo_all_parts);
     assert_eq!(
@@ -193,6 +200,7 @@ async fn deletion_too_large_to_undo_within_the_quota_is_exported_and_imported() 
     );
     assert_eq!(count_keys(&source).await, Ok(0));
 
+    // Export the keys as they were before the deletion, and import them into another cluster.
     fs::write(
         &file,
         run(
@@ -226,6 +234,7 @@ async fn keys_are_reverted_from_a_quorate_or_etcd_backup() {
     }
 
     for source in sources {
+        // The backup comes from `source`. `cluster` has other values for the same keys.
         let source = source.start().await;
         for line in [
             "put app/a old",
@@ -249,6 +258,7 @@ async fn keys_are_reverted_from_a_quorate_or_etcd_backup() {
         let revert = |selector: &str, file: &Path| {
             format!("revert {selector} --from {} --yes", file.display())
         };
+        // Only the keys under `app/` are reverted, and `app/a` loses its lease.
         run(&cluster, &revert("app/ --prefix", &file));
         assert_eq!(
             run(&cluster, "get a --from-key"),
@@ -264,6 +274,7 @@ async fn keys_are_reverted_from_a_quorate_or_etcd_backup() {
                 .starts_with("~ app/a: \"good\" -> \"old\"")
         );
 
+        // A damaged backup is rejected.
         let mut corrupt = fs::read(&file).unwrap();
         *corrupt.last_mut().unwrap() ^= 1;
         fs::write(&file, corrupt).unwrap();
@@ -285,6 +296,7 @@ async fn ineffective_undo_fails_and_dry_run_requires_write_permission() {
 
     // Revision 3 deleted `app/a` with its lease, which no longer exists.
     assert!(run_expecting_error(&cluster, "undo 3 --yes").contains("nothing was restored"));
+    // A misspelled pattern is an error.
     assert!(
         run_expecting_error(&cluster, "revert */confg --glob --to 2 --yes")
             .contains("no key matches")
@@ -309,6 +321,7 @@ async fn ineffective_undo_fails_and_dry_run_requires_write_permission() {
         run(&cluster, line);
     }
 
+    // Each command would delete `app/b`, which revision 4 created and which `ada` may only read.
     for line in ["del app/ --prefix", "undo 4", "revert app/ --prefix --to 1"] {
         assert!(
             run_expecting_error(&cluster, &format!("{line} --dry-run --user ada:pw"))

@@ -1,10 +1,10 @@
-//! A build that is not optimized says so where people might judge its speed.
+//! A debug build warns that it is not optimized, in the commands by which users judge its speed.
 
 use std::net::TcpListener;
 
 use quorate_harness::{Execute, free_ports, quorate, single_node};
 
-const NOTE: &str = "this build is not optimized";
+const DEBUG_BUILD_WARNING: &str = "this build is not optimized";
 
 #[test]
 fn demo_node_and_bench_warn_once_about_a_debug_build() {
@@ -31,18 +31,23 @@ fn demo_node_and_bench_warn_once_about_a_debug_build() {
     ] {
         let output = quorate().args(line.split(' ')).current_dir(&dir).run();
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let expected = if should_warn && cfg!(debug_assertions) {
+        let expected_count = if should_warn && cfg!(debug_assertions) {
             1
         } else {
             0
         };
-        assert_eq!(stderr.matches(NOTE).count(), expected, "{line}: {stderr}");
+        assert_eq!(
+            stderr.matches(DEBUG_BUILD_WARNING).count(),
+            expected_count,
+            "{line}: {stderr}"
+        );
     }
 }
 
+/// A node is supervised if another program, such as the demo or this test harness, has started it.
 #[tokio::test]
 async fn supervised_node_does_not_warn_about_a_debug_build() {
     let dir = tempfile::tempdir().unwrap();
     let (node, _) = single_node(dir.path()).await;
-    assert!(!node.log().contains(NOTE), "{}", node.log());
+    assert!(!node.log().contains(DEBUG_BUILD_WARNING), "{}", node.log());
 }

@@ -1,9 +1,9 @@
 //! Opens data directories, standbys and backups of earlier builds. Clients must get the same
 //! responses as from those builds. tests/fixtures/README.md describes the data.
 //!
-//! `unpack_for_each_build` extracts the named fixture archive of each earlier build in turn, and
+//! `unpack_for_each_build` extracts the named fixture of each earlier build in turn, and
 //! `read_json_lines` reads the responses that were saved with it. A standby here is the target of a
-//! migration, which copies etcd until the cutover. The oracle is a real etcd.
+//! migration, which copies etcd until the cutover.
 
 mod failover;
 mod forks;
@@ -14,22 +14,22 @@ use std::path::Path;
 
 use quorate_harness::fixtures::{read_json_lines, unpack_for_each_build};
 use quorate_harness::{Cluster, Execute, Launcher, quorate};
-use quorate_oracle as oracle;
+use quorate_oracle as real_etcd;
 
-use nodes::{DATA_COMMANDS, ROOT_LOGIN, UpgradedCluster, reserve_peer_urls, run_client};
+use nodes::{DATA_COMMANDS, N1, N2, ROOT_LOGIN, UpgradedCluster, reserve_peer_urls, run_client};
 
 const NODE_COUNT: usize = 3;
-/// The beginning of the peer addresses in the archives of clusters.
+/// The first three octets of the peer addresses in the fixtures of clusters.
 const CLUSTER_NETWORK: &str = "127.77.0";
-/// The beginning of the peer addresses in the archives of migration targets.
+/// The first three octets of the peer addresses in the fixtures of migration targets.
 const STANDBY_NETWORK: &str = "127.77.1";
 
-/// The nodes n1, n2 and n3 of an archive, not started yet.
+/// The nodes n1, n2 and n3 of a fixture, not started yet.
 fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> UpgradedCluster {
     let mut nodes =
         UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir).peer_urls(peer_urls));
     // The fixtures were recorded with n1 in this zone.
-    nodes.cluster.nodes[0].add_flags(["--zone=rack-1"]);
+    nodes.cluster.nodes[N1].add_flags(["--zone=rack-1"]);
     nodes
 }
 
@@ -45,8 +45,8 @@ async fn start_source_etcd(dir: &Path) -> Cluster {
         .await
 }
 
-/// The archive `log` contains the complete log but no store, which has to be rebuilt. In `store`,
-/// the log begins long after the data.
+/// The fixture `log` contains the complete log but no store, which has to be rebuilt. The fixture
+/// `store` has a store, and only the end of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_earlier_builds_serve_the_same_data() {
     let (peer_urls, _address_lock) = reserve_peer_urls(CLUSTER_NETWORK).await;
@@ -55,10 +55,10 @@ async fn data_directories_of_earlier_builds_serve_the_same_data() {
         let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
 
         // While n1 is down, its name, address and zone are known only from the data.
-        nodes.start(1..3).await;
-        nodes.assert_recorded_responses(1, &responses, &["member", "cluster"]);
+        nodes.start(N2..NODE_COUNT).await;
+        nodes.assert_recorded_responses(N2, &responses, &["member", "cluster"]);
 
-        nodes.start(0..1).await;
+        nodes.start(N1..N2).await;
         for index in 0..NODE_COUNT {
             nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
             nodes.assert_recorded_responses(index, &responses, &["member", "cluster"]);
@@ -74,11 +74,11 @@ async fn data_directories_of_earlier_builds_serve_the_same_data() {
 /// has the complete log but no store, and `standby-store` has a store and only the end of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_of_earlier_builds_complete_their_migration() {
-    let has_etcd = oracle::is_installed();
+    let has_etcd = real_etcd::is_installed();
     let (peer_urls, _address_lock) = reserve_peer_urls(STANDBY_NETWORK).await;
     for dir in unpack_for_each_build("standby-log").chain(unpack_for_each_build("standby-store")) {
         let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
-        nodes.user = Some(ROOT_LOGIN);
+        nodes.login = Some(ROOT_LOGIN);
         nodes.is_standby = true;
         nodes.start(0..NODE_COUNT).await;
 

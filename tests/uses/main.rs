@@ -16,6 +16,7 @@ const NODE_COUNT: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_client_stores_a_key_and_undoes_its_deletion() {
+    // A `System` is a cluster together with a balancer and web apps.
     let system = System::start(NODE_COUNT).await;
     let kv_client = |line: &str| {
         Command::new(env!("CARGO_BIN_EXE_kv-client"))
@@ -51,33 +52,37 @@ async fn the_form_registers_a_name_that_survives_the_leader() {
     );
 }
 
-/// Compose scales a cluster with these flags. The container tests run Compose itself.
+/// Uses the flags with which Docker Compose scales a cluster. The container tests run Compose
+/// itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_and_leave() {
     let flags = ["--leave-on-terminate", "--min-voters=3"];
     let (initial_size, full_size) = (3, 5);
     let mut cluster = Launcher::new(full_size)
+        // The first nodes bootstrap the cluster, and the others join it.
         .joining(initial_size)
         .flags(flags)
         .prepare();
-    let client = cluster.client_of(0..3);
-    for node in &mut cluster.nodes[..3] {
+    let client = cluster.client_of(0..initial_size);
+    for node in &mut cluster.nodes[..initial_size] {
         node.start_again();
     }
     cluster.ready().await;
     put(&client, "greeting", "hello").await.unwrap();
 
-    for node in &mut cluster.nodes[3..] {
+    for node in &mut cluster.nodes[initial_size..] {
         node.start_again();
     }
-    wait_for_voters(&client, 5).await;
+    wait_for_voters(&client, full_size).await;
     cluster.ready().await;
-    assert_eq!(cluster.keys_on(4, "greeting").await.len(), 1);
+    // A node that joined later has the key in its own store.
+    let last_node = full_size - 1;
+    assert_eq!(cluster.keys_on(last_node, "greeting").await.len(), 1);
 
-    for node in &mut cluster.nodes[3..] {
+    for node in &mut cluster.nodes[initial_size..] {
         assert!(node.terminate(DEADLINE).await.success());
     }
-    wait_for_voters(&client, 3).await;
+    wait_for_voters(&client, initial_size).await;
 }
 
 async fn wait_for_voters(client: &kv_client::Client, size: usize) {

@@ -8,7 +8,7 @@
 
 (() => {
   const OUTAGE_POLL_MS = 1000;
-  const ANSWER_WITHIN_MS = 20_000;
+  const RESPONSE_TIMEOUT_MS = 20_000;
   const RESEND_MIN_MS = 100;
   const RESEND_MAX_MS = 2000;
   const NOTICE_AFTER_MS = 1000;
@@ -16,8 +16,8 @@
   const nameField = () => document.getElementById("name");
   const main = () => document.getElementById("main");
 
-  // Cancels the latest submission when the visitor makes another one.
-  let sending = null;
+  // The `AbortController` of the submission that is being sent. A new submission cancels it.
+  let pendingSubmission = null;
   let shownAddress = location.pathname + location.search;
 
   // The random part keeps waiting visitors from all returning at once.
@@ -29,9 +29,9 @@
    * @param {RequestInit} [options]
    * @returns {Promise<{response: Response, page: Document} | null>} Null if there is no response.
    */
-  async function request(address, options) {
+  async function fetchPage(address, options) {
     try {
-      const signal = AbortSignal.timeout(ANSWER_WITHIN_MS);
+      const signal = AbortSignal.timeout(RESPONSE_TIMEOUT_MS);
       const response = await fetch(address, { ...options, headers: { accept: "text/html" }, signal });
       return { response, page: new DOMParser().parseFromString(await response.text(), "text/html") };
     } catch {
@@ -40,8 +40,8 @@
   }
 
   /**
-   * Returns the address for one attempt. From then on, the form tells the app that the name may be
-   * stored already.
+   * Returns the address for one attempt, and adds `unsure` to the form's address for all later
+   * attempts. Saves the name and that address in the history entry, so that they survive a reload.
    * @param {HTMLFormElement} form
    * @returns {string}
    */
@@ -49,35 +49,35 @@
     const address = new URL(form.action);
     // During an upgrade, the page may come from a release that leaves the ticket to this script.
     if (!address.searchParams.has("ticket")) {
-      const halves = crypto.getRandomValues(new BigUint64Array(2));
-      address.searchParams.set("ticket", Array.from(halves, (half) => half.toString(16)).join(""));
+      const randomNumbers = crypto.getRandomValues(new BigUint64Array(2));
+      address.searchParams.set("ticket", Array.from(randomNumbers, (number) => number.toString(16)).join(""));
     }
 
-    const current = address.href;
+    const attemptAddress = address.href;
     address.searchParams.set("unsure", "1");
     form.action = address.href;
     history.replaceState({ name: nameField().value, action: form.action }, "");
-    return current;
+    return attemptAddress;
   }
 
   /**
-   * Sends a form until it is answered. By the ticket, the app recognizes the entry of an earlier
-   * attempt.
+   * Sends a form until the app answers. The ticket lets the app recognize an entry that an earlier
+   * attempt has stored.
    * @param {HTMLFormElement} form
    * @param {AbortSignal} signal
    */
   async function send(form, signal) {
     const body = new URLSearchParams(new FormData(form));
 
-    for (let ms = RESEND_MIN_MS; !signal.aborted; ms = Math.min(ms * 1.5, RESEND_MAX_MS)) {
-      const result = await request(beginAttempt(form), { method: "POST", body });
+    for (let delayMs = RESEND_MIN_MS; !signal.aborted; delayMs = Math.min(delayMs * 1.5, RESEND_MAX_MS)) {
+      const result = await fetchPage(beginAttempt(form), { method: "POST", body });
       if (signal.aborted) return;
       // Only the pages of the app have this element. Other responses come from a proxy.
       if (result?.page.getElementById("main")) return showResult(result.response, result.page);
       // Resending does not help if a proxy asks for a login, for example, so the browser shows that
       // response.
       if (result && result.response.status < 500 && result.response.status !== 429) return form.submit();
-      await sleepWithJitter(ms);
+      await sleepWithJitter(delayMs);
     }
   }
 
@@ -87,7 +87,7 @@
     // The response has already arrived, and replaced the form.
     if (!notice?.isConnected) return;
 
-    // The confirmation of the previous name could be taken for that of this one.
+    // Hide the confirmation of the previous name, which could be mistaken for that of this one.
     document.getElementById("confirmation")?.toggleAttribute("hidden", true);
     notice.className = "sending notice waiting";
     notice.textContent = "Not confirmed yet. Leave this page open: it keeps trying.";
@@ -98,15 +98,16 @@
    * @param {Document} page
    */
   function showResult(response, page) {
-    sending = null;
-    // The name and ticket that are saved for a reload are needed only while the outcome is open.
+    pendingSubmission = null;
+    // The name and ticket that are saved for a reload are needed only while the outcome is
+    // unknown, which the page marks with `data-registering`.
     if (!page.querySelector("[data-registering]")) history.replaceState(null, "");
     if (response.redirected) history.pushState(null, "", response.url);
 
     replacePage(page);
     nameField()?.focus();
     // Screen readers announce a new page only after a navigation, so the title of an error goes
-    // into the live region. A confirmation is read with the field that has the focus.
+    // into the live region `#news`. A confirmation is read out with the field that has the focus.
     if (!response.ok) document.getElementById("news")?.replaceChildren(page.title);
     initialize();
   }
@@ -116,11 +117,12 @@
    * @param {Document} page
    */
   function replacePage(page) {
-    // `DOMParser` parses as if scripts were disabled, which would make their content visible.
+    // `DOMParser` parses as if scripts were disabled, which would show `<noscript>` content.
     for (const element of page.querySelectorAll("noscript")) element.remove();
 
     shownAddress = location.pathname + location.search;
     document.title = page.title;
+    // live.js takes the server's time from `data-now`.
     document.documentElement.dataset.now = page.documentElement.dataset.now ?? "";
     document.querySelector(".host").replaceWith(page.querySelector(".host"));
     main().replaceWith(page.getElementById("main"));
@@ -128,14 +130,14 @@
   }
 
   /**
-   * Loads a page again and again until the store is back.
+   * Fetches a page repeatedly until the store is back.
    * @param {string} address
    * @returns {Promise<Document>}
    */
-  async function whenAvailable(address) {
+  async function pollUntilAvailable(address) {
     for (;;) {
       await sleepWithJitter(OUTAGE_POLL_MS);
-      const result = await request(address);
+      const result = await fetchPage(address);
       if (result?.page.getElementById("main") && ![503, 504].includes(result.response.status)) return result.page;
     }
   }
@@ -161,12 +163,12 @@
     if (document.activeElement === document.body) nameField()?.focus();
 
     const address = isRegistering ? "/" : location.href;
-    const shown = main();
-    const page = await whenAvailable(address);
+    const mainBeforeWaiting = main();
+    const page = await pollUntilAvailable(address);
     // The visitor has submitted the form meanwhile, and its response takes precedence.
-    if (sending || main() !== shown) return;
+    if (pendingSubmission || main() !== mainBeforeWaiting) return;
 
-    // A name that was edited meanwhile may be unfinished.
+    // Resend the name only if it is unchanged, because an edited name may be unfinished.
     if (isRegistering && nameField().value === nameField().defaultValue) return nameField().form.requestSubmit();
     history.replaceState(null, "", address);
     replacePageKeepingForm(page);
@@ -187,10 +189,10 @@
     if (form !== nameField()?.form) return;
     event.preventDefault();
 
-    sending?.abort();
-    sending = new AbortController();
+    pendingSubmission?.abort();
+    pendingSubmission = new AbortController();
     setTimeout(showWaiting, NOTICE_AFTER_MS, form);
-    send(form, sending.signal);
+    send(form, pendingSubmission.signal);
   });
 
   // `showResult` adds history entries without a navigation, so going back must load the page.

@@ -29,7 +29,7 @@ struct CreateNameRequest {
 #[derive(Serialize)]
 struct NamesPage {
     names: Vec<Entry>,
-    /// The cursor for the next older names; `None` on the last page.
+    /// The cursor for the page of older names; `None` on the last page.
     next: Option<String>,
 }
 
@@ -42,15 +42,15 @@ struct ErrorBody<'a> {
     entry: Option<&'a Entry>,
 }
 
-/// A problem as JSON.
+/// The JSON error response for a failed request.
 pub(crate) fn problem_response(problem: &Problem) -> Response {
-    let (status, error) = problem.status_and_code();
+    let (status, code) = problem.status_and_code();
     let entry = match problem {
         Problem::Taken { existing, .. } => Some(&**existing),
         _ => None,
     };
     let error_body = ErrorBody {
-        error,
+        error: code,
         message: problem.to_string(),
         entry,
     };
@@ -64,13 +64,13 @@ pub(crate) fn problem_response(problem: &Problem) -> Response {
     response
 }
 
-fn respond(result: Result<Response, Problem>) -> Response {
+fn response_or_problem(result: Result<Response, Problem>) -> Response {
     result.unwrap_or_else(|error| problem_response(&error))
 }
 
 /// `POST /api/names`
 pub(crate) async fn create(State(app): State<Arc<App>>, request: Request) -> Response {
-    respond(try_create(&app, request).await)
+    response_or_problem(try_create(&app, request).await)
 }
 
 async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
@@ -107,7 +107,7 @@ fn parse_create_request(body: &[u8]) -> Result<CreateNameRequest, Problem> {
 
 /// `GET /api/names`
 pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    respond(try_list(&app, &uri).await)
+    response_or_problem(try_list(&app, &uri).await)
 }
 
 async fn try_list(app: &App, uri: &Uri) -> Result<Response, Problem> {
@@ -137,7 +137,7 @@ pub(crate) async fn lookup(
     State(app): State<Arc<App>>,
     name: Result<Path<String>, PathRejection>,
 ) -> Response {
-    respond(try_lookup(&app, name).await)
+    response_or_problem(try_lookup(&app, name).await)
 }
 
 async fn try_lookup(

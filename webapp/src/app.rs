@@ -84,23 +84,24 @@ impl App {
         submission: Submission,
     ) -> Result<RegisteredName, Problem> {
         let name = parse_name(input)?;
-        let stored = StoredEntry::new(
+        let new_entry = StoredEntry::new(
             &name,
             self.clock.now(),
             &self.host,
             submission.registration_id(&name),
         );
 
-        let mut outcome = self.registry.register(&name, &stored).await;
-        // A store that rejects writes or is full may still show the result of an earlier attempt.
+        let mut outcome = self.registry.register(&name, &new_entry).await;
+        // A store that rejects writes or is full still serves reads, so it can show whether an
+        // earlier attempt has stored the name.
         if submission.may_be_stored
             && matches!(
                 outcome,
                 Err(StoreError::Refused(_) | StoreError::Exhausted(_))
             )
-            && let Some(existing) = self.registry.read_outcome(&name, &stored).await
+            && let Some(earlier_outcome) = self.registry.read_outcome(&name, &new_entry).await
         {
-            outcome = Ok(existing);
+            outcome = Ok(earlier_outcome);
         }
 
         match outcome {
@@ -113,8 +114,8 @@ impl App {
                 name,
                 existing: Box::new(existing),
             }),
-            // This request stored nothing, but the outcome of the earlier submission is still
-            // unknown. `Exhausted` is not converted, so that the page can name the store's limit.
+            // This attempt stored nothing, but the outcome of an earlier one is still unknown.
+            // `Exhausted` is not converted, so that the page can name the store's limit.
             Err(
                 StoreError::NoQuorum(reason)
                 | StoreError::Timeout(reason)

@@ -15,8 +15,8 @@ pub(crate) const STYLE_PATH: &str = "/assets/style.css";
 pub(crate) const SCRIPT_PATH: &str = "/assets/live.js";
 pub(crate) const ICON_PATH: &str = "/assets/icon.svg";
 
-/// How long a browser may cache an asset. This is short, and links contain a hash of the content,
-/// because a balancer can have instances of two versions during an update.
+/// How long a browser may cache an asset. Links contain a hash of the content, but the time is
+/// still short, because during an upgrade an instance of the other version may answer the request.
 const CACHE_POLICY: &str = "public, max-age=3600";
 
 /// The link to the stylesheet. It changes with the content.
@@ -71,10 +71,13 @@ pub(crate) async fn openapi() -> impl IntoResponse {
 
 /// The 64-bit FNV-1a hash, computed at compile time.
 const fn fnv1a(bytes: &[u8]) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+
+    let mut hash = OFFSET_BASIS;
     let mut index = 0;
     while index < bytes.len() {
-        hash = (hash ^ bytes[index] as u64).wrapping_mul(0x0000_0100_0000_01b3);
+        hash = (hash ^ bytes[index] as u64).wrapping_mul(PRIME);
         index += 1;
     }
     hash

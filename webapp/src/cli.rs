@@ -1,11 +1,11 @@
 //! The command line of `quorate web`, and its startup and shutdown.
 //!
 //! The web app lets visitors register names. `Registry` reads and writes them in the store, and
-//! `Names` passes new ones from a watch to the open pages.
+//! `NameFeed` passes new ones from a watch to the open pages.
 
 use crate::app::App;
 use crate::clock::SystemClock;
-use crate::live::Names;
+use crate::live::Names as NameFeed;
 use crate::registry::{CALL_TIMEOUT, Registry};
 use crate::server::{BindError, DRAIN_TIMEOUT, Server};
 use futures::future::BoxFuture;
@@ -24,8 +24,8 @@ const SERVICE_NAME: &str = "webapp";
 const ADVERTISE_AUTO: &str = "auto";
 /// The longest host name, as in DNS.
 const HOST_NAME_BYTES_MAX: usize = 253;
-/// How long the port stays open after the announcement is withdrawn. Balancers learn of that a
-/// moment later, and cannot repeat every request that meets a closing port.
+/// How long the port stays open after the announcement is withdrawn. Balancers notice the
+/// withdrawal only after a moment, and cannot retry every request that fails on a closing port.
 const WITHDRAWAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Arguments of the web app.
@@ -97,7 +97,7 @@ pub enum RunError {
     /// The local address cannot be read.
     #[error(transparent)]
     Address(#[from] std::io::Error),
-    /// The task that follows the names has panicked.
+    /// The task that watches the store for new names has panicked.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
@@ -137,6 +137,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         ..Config::new(endpoints.iter())
     };
     let client = Client::new(config)?;
+    // The client rereads the file if its password is rejected, so a new password needs no restart.
     set_password_file(&client, password_file(&login));
 
     let server = Server::bind(&listen).await?;
@@ -145,13 +146,13 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
 
     let stop = CancellationToken::new();
     let announce_task = advertise.map(|url| {
-        let address = if url == ADVERTISE_AUTO {
+        let advertised_url = if url == ADVERTISE_AUTO {
             format!("http://{}:{}", system_host_name(), address.port())
         } else {
             url
         };
         let instance = Instance {
-            address,
+            address: advertised_url,
             host: host.clone(),
             paths: Vec::new(),
             timeout: None,
@@ -165,7 +166,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         })
     });
 
-    let name_feed = Arc::new(Names::default());
+    let name_feed = Arc::new(NameFeed::default());
     let watch_task = tokio::spawn(
         name_feed
             .clone()
@@ -184,8 +185,8 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         shutdown.await;
         // This guard ends the process unless it is dropped soon after the drain timeout.
         shutdown_guard = Some(shutdown_deadline(DRAIN_TIMEOUT));
-        // First, no new requests should arrive here, and open pages should connect to another
-        // instance.
+        // Before the drain, withdraw the announcement, so that balancers send no new requests, and
+        // end the event streams, so that open pages connect to another instance.
         stop.cancel();
         if let Some(announce_task) = announce_task {
             let _ = announce_task.await;

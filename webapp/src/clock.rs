@@ -33,7 +33,8 @@ impl<C: Clock + ?Sized> Clock for Arc<C> {
 
 /// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
 pub(crate) fn rfc3339(time: DateTime<Utc>) -> String {
-    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+    let use_z_suffix = true;
+    time.to_rfc3339_opts(SecondsFormat::Millis, use_z_suffix)
 }
 
 /// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`,

@@ -37,7 +37,7 @@ pub(crate) struct BadEntry(String);
 /// The stored form as JSON. Unknown fields are ignored, because a newer version may have written
 /// them.
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct StoredJson {
     name: String,
     registered_at: String,
     host: String,
@@ -70,7 +70,7 @@ impl StoredEntry {
 
     /// The bytes to store.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let record = Record {
+        let record = StoredJson {
             name: self.entry.name.clone(),
             registered_at: rfc3339(self.entry.registered_at),
             host: self.entry.host.clone(),
@@ -79,8 +79,8 @@ impl StoredEntry {
         serde_json::to_vec(&record).expect("strings can always be encoded as JSON")
     }
 
-    /// Decodes a key under `names/by-name/`. `None` if its value is not an entry, or is the entry
-    /// of another name.
+    /// Decodes the value of a name's primary key, which is under `names/by-name/`. `None` if the
+    /// value is not an entry, or is the entry of another name.
     pub(crate) fn from_primary_kv(kv: &KeyValue) -> Option<StoredEntry> {
         let stored = StoredEntry::decode(&kv.value).ok()?;
         (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)
@@ -91,7 +91,7 @@ impl StoredEntry {
     /// # Errors
     /// [`BadEntry`] if they were not written by this app.
     pub(crate) fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
-        let record: Record =
+        let record: StoredJson =
             serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
         let registered_at = DateTime::parse_from_rfc3339(&record.registered_at)
             .map_err(|error| BadEntry(format!("registered_at: {error}")))?
@@ -119,10 +119,13 @@ mod tests {
     use super::*;
     use chrono::TimeDelta;
 
+    const REGISTRATION_ID: u128 = 7;
+
+    /// An entry whose time has a fraction of a millisecond, which must be truncated.
     fn sample() -> StoredEntry {
         let now = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap()
             + TimeDelta::nanoseconds(999_999);
-        StoredEntry::new(&Name::parse("Ada").unwrap(), now, "web-1", 7)
+        StoredEntry::new(&Name::parse("Ada").unwrap(), now, "web-1", REGISTRATION_ID)
     }
 
     #[test]
@@ -147,8 +150,19 @@ mod tests {
     #[test]
     fn a_clock_before_1970_counts_as_1970() {
         let before = DateTime::from_timestamp_millis(-5).unwrap();
-        let stored = StoredEntry::new(&Name::parse("Ada").unwrap(), before, "web-1", 7);
-        assert_eq!(stored.position(), Position { unix_ms: 0, id: 7 });
+        let stored = StoredEntry::new(
+            &Name::parse("Ada").unwrap(),
+            before,
+            "web-1",
+            REGISTRATION_ID,
+        );
+        assert_eq!(
+            stored.position(),
+            Position {
+                unix_ms: 0,
+                id: REGISTRATION_ID
+            }
+        );
     }
 
     #[test]

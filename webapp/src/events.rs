@@ -40,7 +40,7 @@ pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request)
     };
 
     let subscriber = EventSubscriber {
-        changes: app.name_feed.subscribe(),
+        feed_changes: app.name_feed.subscribe(),
         app,
         last_revision,
         is_finished: false,
@@ -61,7 +61,8 @@ pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request)
 /// A client that listens for new names.
 struct EventSubscriber {
     app: Arc<App>,
-    changes: watch::Receiver<u64>,
+    /// Signals each change of the name feed. The value is not used.
+    feed_changes: watch::Receiver<u64>,
     /// The last revision that it has received.
     last_revision: i64,
     /// Whether it has been sent `missed`, which is the last event of a stream.
@@ -79,14 +80,15 @@ impl EventSubscriber {
 
     async fn next_event(&mut self) -> Option<Event> {
         while !self.is_finished {
-            // Before `next_item_after`, so that a later change is not missed.
-            self.changes.borrow_and_update();
+            // Mark the current state as seen before reading the feed, so that any later change
+            // ends the wait below.
+            self.feed_changes.borrow_and_update();
             match self.app.name_feed.next_item_after(self.last_revision) {
                 FeedItem::Batch(batch) => {
                     self.last_revision = batch.revision;
                     return Some(self.names_event(&batch));
                 }
-                FeedItem::Pending => self.changes.changed().await.ok()?,
+                FeedItem::Pending => self.feed_changes.changed().await.ok()?,
                 FeedItem::Missed => {
                     self.is_finished = true;
                     // Browsers ignore an event without data.
@@ -117,7 +119,7 @@ fn last_seen_revision(request: &Request) -> Result<i64, Problem> {
     let query = request.uri().query().unwrap_or_default().as_bytes();
     let [query_revision] = parse_fields(query, ["after"]).map_err(Problem::BadQuery)?;
 
-    // An invalid revision counts as 0: the client has missed everything.
+    // A missing or invalid revision counts as 0: the client has missed everything.
     let revision_text = last_event_id.filter(|id| !id.is_empty()).or(query_revision);
     Ok(revision_text
         .and_then(|text| text.parse().ok())

@@ -12,9 +12,9 @@ use http::HeaderName;
 use http::header::CONTENT_TYPE;
 use std::sync::Arc;
 
-/// Tells the balancer that slow requests never delay health checks, so an instance that misses them
-/// is frozen.
-const CONCURRENT_HEADER: (&str, &str) = ("quorate-concurrent", "1");
+/// Tells the balancer that this app serves health checks concurrently with slow requests. If a
+/// check times out, the instance is therefore frozen, not just busy.
+const CONCURRENT_CHECKS_HEADER: (&str, &str) = ("quorate-concurrent", "1");
 
 type TextResponse = ([(HeaderName, &'static str); 1], String);
 
@@ -35,7 +35,7 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> impl IntoResponse {
         Err(error) => format!("[-]store {error} (reported on pages)"),
     };
     (
-        [CONCURRENT_HEADER],
+        [CONCURRENT_CHECKS_HEADER],
         text_response(format!("[+]pages ok\n{store_status}\nok\n")),
     )
 }

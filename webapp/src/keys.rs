@@ -6,8 +6,9 @@
 //! | `names/by-time/<newest first>` | the entry | the order of the list |
 //! | `names/by-time-asc/<oldest first>` | empty | the same, for paging backwards |
 //!
-//! All three are written in one transaction. Users delete and restore only the first, so a row of
-//! an index can be out of date (see `list.rs`).
+//! The comparison key is a normalized form of the name, which is the same for names that count as
+//! equal. All three keys are written in one transaction. Users delete and restore only the first,
+//! so a row of an index can be out of date (see `list.rs`).
 //!
 //! There is an index for each direction because etcd reads a whole range before it sorts it in any
 //! other order than by ascending key. A [`Position`] consists of the time and the random id of the
@@ -115,16 +116,16 @@ pub(crate) enum Cursor {
 pub(crate) struct BadCursor;
 
 impl Cursor {
-    const OLDER: u8 = b'o';
-    const NEWER: u8 = b'n';
+    const OLDER_TAG: u8 = b'o';
+    const NEWER_TAG: u8 = b'n';
     /// One byte for the direction, 8 for the time, and 16 for the id.
     const ENCODED_BYTES: usize = 25;
 
     /// Encodes the cursor as text that needs no escaping in a URL.
     pub(crate) fn encode(self) -> String {
         let (direction, position) = match self {
-            Cursor::OlderThan(position) => (Cursor::OLDER, position),
-            Cursor::NewerThan(position) => (Cursor::NEWER, position),
+            Cursor::OlderThan(position) => (Cursor::OLDER_TAG, position),
+            Cursor::NewerThan(position) => (Cursor::NEWER_TAG, position),
         };
 
         let mut bytes = [0; Cursor::ENCODED_BYTES];
@@ -152,8 +153,8 @@ impl Cursor {
         };
 
         match bytes[0] {
-            Cursor::OLDER => Ok(Cursor::OlderThan(position)),
-            Cursor::NEWER => Ok(Cursor::NewerThan(position)),
+            Cursor::OLDER_TAG => Ok(Cursor::OlderThan(position)),
+            Cursor::NEWER_TAG => Ok(Cursor::NewerThan(position)),
             _ => Err(BadCursor),
         }
     }
@@ -186,8 +187,8 @@ mod tests {
             assert_eq!(Position::from_key(key.as_bytes()), None, "{key}");
         }
 
-        let upper = format!("{BY_TIME}{}", "A".repeat(48));
-        assert_eq!(Position::from_key(upper.as_bytes()), None);
+        let uppercase_key = format!("{BY_TIME}{}", "A".repeat(48));
+        assert_eq!(Position::from_key(uppercase_key.as_bytes()), None);
         assert_eq!(Position::from_key(b"names/by-time/\xff"), None);
     }
 

@@ -1,10 +1,10 @@
 //! The name-registration web app: users register names and see all names with their times.
 //!
 //! If a name is registered twice, exactly one registration wins, and the other one learns when the
-//! name was taken. Confirmed names are stored by a majority, and a lost response is settled by the
-//! app. Everything works without JavaScript, and all text is escaped. Not part of this app: storage
-//! and consensus (the store, reached through `kv_client`), distribution over several instances (the
-//! balancer), TLS, and authentication.
+//! name was taken. Confirmed names are stored by a majority, and if the store's response is lost,
+//! the app finds out whether the name was stored. Everything works without JavaScript, and all text
+//! is escaped. Not part of this app: storage and consensus (the store, reached through
+//! `kv_client`), distribution over several instances (the balancer), TLS, and authentication.
 //!
 //! # Addresses
 //!

@@ -1,13 +1,13 @@
 //! The list of names, newest first.
 //!
-//! The indexes give the order, but a name's primary key decides whether it is listed: a row of an
-//! index counts only while that key holds the same registration. The rows of deleted names stay in
-//! the store, so restoring the key is enough to list the name again. All reads for one page use one
-//! revision.
+//! Each name has a primary key, and a row in each of two indexes: one ordered newest first, the
+//! other oldest first. The indexes give the order, but a row counts only while the primary key
+//! holds the same registration. The rows of deleted names stay in the store, so restoring the key
+//! is enough to list the name again. All reads for one page use one revision.
 //!
-//! Reading a page means checking its rows and those of the deleted names between them. Where the
-//! latter are many compared with the remaining names, the primary keys are read instead. They are
-//! also read if an index has evidently been deleted.
+//! Reading a page checks each row against its primary key. If the stale rows of deleted names are
+//! many compared with the remaining names, or if an index has been deleted, all primary keys are
+//! scanned instead.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{
@@ -25,6 +25,8 @@ const CHECK_BATCH_ROWS: usize = 100;
 const SCAN_BATCH_KEYS: usize = 1000;
 /// Roughly how many consecutive keys can be read for the cost of checking one row of an index.
 const ROW_CHECK_COST_KEYS: u64 = 8;
+/// In a range request, this stands for the latest revision.
+const LATEST_REVISION: i64 = 0;
 
 /// A page of the list, newest entries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub(crate) async fn read_page(
     loop {
         let mut reader = PageReader {
             registry,
-            revision: 0,
+            revision: LATEST_REVISION,
             total: None,
         };
         match reader.read_page(cursor, limit).await {
@@ -68,7 +70,7 @@ pub(crate) async fn read_page(
 /// Reads the store at the revision of its first read.
 struct PageReader<'a> {
     registry: &'a Registry,
-    /// 0 until the first read, which therefore reads the latest revision.
+    /// [`LATEST_REVISION`] until the first read has returned its revision.
     revision: i64,
     /// The number of names, once they have been counted.
     total: Option<u64>,
@@ -87,8 +89,8 @@ impl PageReader<'_> {
             rows = self.read_from_index(cursor, limit + 1).await?;
         }
 
-        // The extra row shows that the list continues. When paging backwards, there is always one
-        // here, and the older names begin at the cursor.
+        // A row beyond `limit` shows that the list continues. When paging backwards, that row
+        // always exists at this point, and so do older names, which begin at the cursor.
         let has_older = rows.len() > limit;
         rows.truncate(limit);
         if is_backwards(cursor) {
@@ -99,11 +101,12 @@ impl PageReader<'_> {
             None => Some(self.count_names().await?),
             Some(_) => None,
         };
-        let newest = if cursor.is_some() { rows.first() } else { None };
-        let oldest = if has_older { rows.last() } else { None };
+        // Only the first page, which has no cursor, has no newer page.
+        let newer_boundary = if cursor.is_some() { rows.first() } else { None };
+        let older_boundary = if has_older { rows.last() } else { None };
         Ok(Page {
-            newer: newest.map(|row| Cursor::NewerThan(row.position())),
-            older: oldest.map(|row| Cursor::OlderThan(row.position())),
+            newer: newer_boundary.map(|row| Cursor::NewerThan(row.position())),
+            older: older_boundary.map(|row| Cursor::OlderThan(row.position())),
             total,
             revision: self.revision,
             entries: rows.into_iter().map(|row| row.entry).collect(),
@@ -116,7 +119,7 @@ impl PageReader<'_> {
         cursor: Option<Cursor>,
         limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
-        let (mut start, index) = match cursor {
+        let (mut start, index_prefix) = match cursor {
             None => (Bytes::from(BY_TIME), BY_TIME),
             Some(Cursor::OlderThan(boundary)) => {
                 (key_after(boundary.newest_first_key().as_bytes()), BY_TIME)
@@ -132,11 +135,11 @@ impl PageReader<'_> {
 
         loop {
             let response = self
-                .range(start, prefix_end(index).into(), batch_rows)
+                .range(start, prefix_end(index_prefix).into(), batch_rows)
                 .await?;
             let Some(last) = response.kvs.last() else {
                 // Either the list ends here, or the rest of the index has been deleted.
-                if self.is_index_incomplete(index).await? {
+                if self.is_index_incomplete(index_prefix).await? {
                     return self.scan_primary_keys(cursor, limit).await;
                 }
                 return Ok(entries);
@@ -145,15 +148,15 @@ impl PageReader<'_> {
             start = key_after(&last.key);
             checked_rows += response.kvs.len();
             let rows = if is_backwards(cursor) {
-                self.fetch_values(&response.kvs).await?
+                self.fetch_newest_first_rows(&response.kvs).await?
             } else {
                 response.kvs
             };
             entries.extend(self.fetch_current_entries(&rows).await?);
 
-            // An index with fewer rows than there are names cannot be relied on.
-            let is_whole_index = cursor.is_none() && !response.more;
-            if is_whole_index
+            // If the whole index lists fewer names than exist, some of its rows have been deleted.
+            let has_read_whole_index = cursor.is_none() && !response.more;
+            if has_read_whole_index
                 && entries.len() < limit
                 && (entries.len() as u64) < self.count_names().await?
             {
@@ -177,17 +180,29 @@ impl PageReader<'_> {
 
     /// Whether an index has fewer rows than there are names, as after its deletion. Names
     /// registered since then have rows, so a deleted index need not be empty.
-    async fn is_index_incomplete(&mut self, index: &'static str) -> Result<bool, StoreError> {
-        let rows = self
-            .range(Bytes::from(index), prefix_end(index).into(), 1)
+    async fn is_index_incomplete(
+        &mut self,
+        index_prefix: &'static str,
+    ) -> Result<bool, StoreError> {
+        // The count in the response covers the whole range, whatever the limit.
+        let limit = 1;
+        let row_count = self
+            .range(
+                Bytes::from(index_prefix),
+                prefix_end(index_prefix).into(),
+                limit,
+            )
             .await?
             .count;
-        Ok(u64::try_from(rows).unwrap_or(0) < self.count_names().await?)
+        Ok(u64::try_from(row_count).unwrap_or(0) < self.count_names().await?)
     }
 
-    /// The oldest-first index has no values. Returns the same rows of the other index, oldest
-    /// first.
-    async fn fetch_values(&mut self, rows: &[KeyValue]) -> Result<Vec<KeyValue>, StoreError> {
+    /// Looks up the counterparts of rows of the oldest-first index, whose values are empty, in the
+    /// newest-first index. Keeps the order of `rows`.
+    async fn fetch_newest_first_rows(
+        &mut self,
+        rows: &[KeyValue],
+    ) -> Result<Vec<KeyValue>, StoreError> {
         let positions: Vec<Position> = rows
             .iter()
             .filter_map(|kv| Position::from_key(&kv.key))
@@ -200,7 +215,8 @@ impl PageReader<'_> {
         Ok(values.into_iter().flatten().collect())
     }
 
-    /// The entries of those rows whose names' primary keys hold the same registration.
+    /// Reads the primary key of each row's name, and returns the entries that still hold the row's
+    /// registration. Skips the stale rows of names that were deleted or registered again.
     async fn fetch_current_entries(
         &mut self,
         rows: &[KeyValue],
@@ -223,7 +239,7 @@ impl PageReader<'_> {
         cursor: Option<Cursor>,
         limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
-        let mut nearest = BTreeMap::new();
+        let mut nearest_to_cursor = BTreeMap::new();
         let mut next_key = Some(Bytes::from(BY_NAME));
         while let Some(start) = next_key {
             let response = self
@@ -236,15 +252,16 @@ impl PageReader<'_> {
                     Some(Cursor::NewerThan(boundary)) => stored.position() > boundary,
                 };
                 if is_beyond_cursor {
-                    nearest.insert(stored.position(), stored);
+                    nearest_to_cursor.insert(stored.position(), stored);
                 }
             }
 
-            while nearest.len() > limit {
+            // The map is ordered oldest first. Drop the entries farthest from the cursor.
+            while nearest_to_cursor.len() > limit {
                 if is_backwards(cursor) {
-                    nearest.pop_last();
+                    nearest_to_cursor.pop_last();
                 } else {
-                    nearest.pop_first();
+                    nearest_to_cursor.pop_first();
                 }
             }
 
@@ -254,7 +271,7 @@ impl PageReader<'_> {
             };
         }
 
-        let mut rows: Vec<StoredEntry> = nearest.into_values().collect();
+        let mut rows: Vec<StoredEntry> = nearest_to_cursor.into_values().collect();
         if !is_backwards(cursor) {
             rows.reverse();
         }
@@ -293,7 +310,7 @@ impl PageReader<'_> {
         };
 
         let response = self.registry.range(request).await?;
-        if self.revision == 0 {
+        if self.revision == LATEST_REVISION {
             self.revision = response.header.map_or(0, |header| header.revision);
         }
         Ok(response)

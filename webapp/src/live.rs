@@ -1,10 +1,10 @@
 //! Distributes newly registered names to open pages.
 //!
 //! Each instance has one watch on the store, regardless of the number of open pages, and keeps the
-//! last [`RECENT_MAX`] revisions. A listener repeatedly asks for the names after the last revision
-//! that it has seen. It gets every name once and in order, or learns that it has missed some
-//! ([`FeedItem::Missed`]) and must read the list again. There are no queues for listeners: a slow
-//! one just asks later.
+//! last [`RECENT_REVISIONS_MAX`] revisions. A listener, which serves one open page, repeatedly asks
+//! for the names after the last revision that it has seen. It gets every name once and in order, or
+//! learns that it has missed some ([`FeedItem::Missed`]) and must read the list again. There are no
+//! queues for listeners: a slow one just asks later.
 //!
 //! Any other change to the names, such as a deletion, also makes listeners read the list again.
 //! Only the store knows which name moves up to fill a page.
@@ -22,9 +22,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
 /// Number of revisions that are kept for slow and reconnecting listeners.
-pub(crate) const RECENT_MAX: usize = 512;
+pub(crate) const RECENT_REVISIONS_MAX: usize = 512;
 /// Maximum number of names in one event. An `undo` can restore thousands in one revision.
-const BATCH_MAX: usize = 20;
+const BATCH_NAMES_MAX: usize = 20;
 /// Maximum number of listeners. Further ones get status 503.
 pub(crate) const LISTENERS_MAX: usize = 1024;
 /// Pause before a watch that has ended or failed is started again.
@@ -52,12 +52,12 @@ pub(crate) enum FeedItem {
     Closed,
 }
 
-/// The names that the watch of this instance has returned.
+/// A feed of recently registered names. This instance's watch fills it, and listeners read it.
 pub struct Names {
     state: Mutex<FeedState>,
     /// Counts changes to `state`, only to wake the listeners.
-    changed: watch::Sender<u64>,
-    listeners: Arc<Semaphore>,
+    change_counter: watch::Sender<u64>,
+    listener_permits: Arc<Semaphore>,
 }
 
 /// All names after `start_revision`, which is set once the watch has started.
@@ -72,8 +72,8 @@ impl Default for Names {
     fn default() -> Names {
         Names {
             state: Mutex::default(),
-            changed: watch::Sender::new(0),
-            listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
+            change_counter: watch::Sender::new(0),
+            listener_permits: Arc::new(Semaphore::new(LISTENERS_MAX)),
         }
     }
 }
@@ -107,7 +107,7 @@ impl Names {
                 ..WatchCreateRequest::default()
             })
             .await?;
-        self.start_after(watch.created_revision());
+        self.reset_to_revision(watch.created_revision());
 
         while let Some(item) = watch.next().await {
             if let WatchItem::Events { events, .. } = item? {
@@ -117,8 +117,8 @@ impl Names {
         Ok(())
     }
 
-    /// Drops the kept names, because a new watch delivers only those after this revision.
-    pub(crate) fn start_after(&self, revision: i64) {
+    /// Drops the recent names, because a new watch delivers only those after this revision.
+    pub(crate) fn reset_to_revision(&self, revision: i64) {
         self.update_state(|state| state.reset(revision));
     }
 
@@ -136,9 +136,9 @@ impl Names {
                     continue;
                 }
 
-                let is_new = event.r#type() == EventType::Put && kv.version == 1;
+                let is_new_key = event.r#type() == EventType::Put && kv.version == 1;
                 match StoredEntry::from_primary_kv(kv) {
-                    Some(stored) if is_new => state.add(kv.mod_revision, stored.entry),
+                    Some(stored) if is_new_key => state.add(kv.mod_revision, stored.entry),
                     _ => state.reset(kv.mod_revision),
                 }
             }
@@ -147,7 +147,7 @@ impl Names {
 
     fn update_state(&self, change: impl FnOnce(&mut FeedState)) {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
-        self.changed.send_modify(|changes| *changes += 1);
+        self.change_counter.send_modify(|changes| *changes += 1);
     }
 
     /// Returns the names that follow a revision.
@@ -172,12 +172,12 @@ impl Names {
     /// Signals that the result of [`Names::next_item_after`] may have changed. Subscribe before
     /// calling that.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+        self.change_counter.subscribe()
     }
 
     /// Reserves a slot for a listener. `None` if there are too many.
     pub(crate) fn try_reserve_listener(&self) -> Option<OwnedSemaphorePermit> {
-        self.listeners.clone().try_acquire_owned().ok()
+        self.listener_permits.clone().try_acquire_owned().ok()
     }
 }
 
@@ -188,8 +188,8 @@ impl FeedState {
         self.recent_batches.clear();
     }
 
-    /// Keeps a new name. Listeners read the list again instead if its revision has more than
-    /// `BATCH_MAX` names.
+    /// Appends a new name. Listeners read the list again instead if its revision has more than
+    /// `BATCH_NAMES_MAX` names.
     fn add(&mut self, revision: i64, entry: Entry) {
         match self.recent_batches.back_mut() {
             Some(last) if last.revision == revision => Arc::make_mut(last).entries.push(entry),
@@ -207,12 +207,12 @@ impl FeedState {
         if self
             .recent_batches
             .back()
-            .is_some_and(|last| last.entries.len() > BATCH_MAX)
+            .is_some_and(|last| last.entries.len() > BATCH_NAMES_MAX)
         {
             self.reset(revision);
         }
 
-        if self.recent_batches.len() > RECENT_MAX
+        if self.recent_batches.len() > RECENT_REVISIONS_MAX
             && let Some(oldest) = self.recent_batches.pop_front()
         {
             self.start_revision = Some(oldest.revision);
@@ -247,7 +247,8 @@ mod tests {
         }
     }
 
-    /// Reads everything after a revision: returns the revisions and names, and the final result.
+    /// Returns the revision and name of each entry after a revision, and the first item that is not
+    /// a batch.
     fn read_all(names: &Names, mut after: i64) -> (Vec<(i64, String)>, FeedItem) {
         let mut delivered = Vec::new();
         loop {
@@ -271,7 +272,7 @@ mod tests {
         let names = Names::default();
         assert_eq!(names.next_item_after(7), FeedItem::Pending, "not known yet");
 
-        names.start_after(10);
+        names.reset_to_revision(10);
         assert_eq!(names.next_item_after(9), FeedItem::Missed);
         assert_eq!(names.next_item_after(10), FeedItem::Pending);
 
@@ -288,7 +289,7 @@ mod tests {
         // The listener has seen a later revision on another instance.
         assert_eq!(names.next_item_after(99), FeedItem::Pending);
 
-        names.start_after(20);
+        names.reset_to_revision(20);
         assert_eq!(
             names.next_item_after(15),
             FeedItem::Missed,
@@ -311,17 +312,19 @@ mod tests {
             ..put_event(2, "Ada")
         };
 
+        // A value that is not an entry, an entry under the wrong key, an overwritten key, a
+        // deletion, and too many names in one revision.
         for events in [
             modified_put(|kv| kv.value = "nonsense".into()),
             modified_put(|kv| kv.key = name_key("a copy").into()),
             modified_put(|kv| kv.version = 2),
             vec![put_event(2, "Alan"), deleted, put_event(2, "Barbara")],
-            (0..2 * BATCH_MAX)
+            (0..2 * BATCH_NAMES_MAX)
                 .map(|n| put_event(2, &format!("n{n}")))
                 .collect(),
         ] {
             let names = Names::default();
-            names.start_after(1);
+            names.reset_to_revision(1);
             names.apply_events(&events);
             names.apply_events(&[put_event(3, "Grace")]);
 
@@ -341,11 +344,11 @@ mod tests {
         #[test]
         fn every_name_is_delivered_exactly_once(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
             let names = Names::default();
-            names.start_after(0);
+            names.reset_to_revision(0);
             let mut revision = 0;
             let mut received = Vec::new();
             let mut written = Vec::new();
-            let mut after = 0;
+            let mut last_seen = 0;
 
             for (increment, poll_choice) in steps {
                 revision += increment;
@@ -353,20 +356,22 @@ mod tests {
                 written.push(revision);
                 // The listener asks after a quarter of the steps.
                 if poll_choice == 0 {
-                    match read_all(&names, after) {
+                    match read_all(&names, last_seen) {
                         (delivered, FeedItem::Pending) => received.extend(delivered.into_iter().map(|(revision, _)| revision)),
+                        // A listener misses names only if it is too far behind. It then gets them
+                        // from the list.
                         (delivered, end) => {
                             prop_assert!(delivered.is_empty() && end == FeedItem::Missed);
-                            let missed = written.iter().filter(|revision| **revision > after);
-                            prop_assert!(missed.clone().count() > RECENT_MAX);
+                            let missed = written.iter().filter(|revision| **revision > last_seen);
+                            prop_assert!(missed.clone().count() > RECENT_REVISIONS_MAX);
                             received.extend(missed);
                         }
                     }
-                    after = revision;
+                    last_seen = revision;
                 }
             }
 
-            written.retain(|revision| *revision <= after);
+            written.retain(|revision| *revision <= last_seen);
             prop_assert_eq!(received, written);
         }
     }

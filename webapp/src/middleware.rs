@@ -7,7 +7,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::{HeaderName, HeaderValue, Method, header};
-use kv_proto::origin;
+use kv_proto::origin::is_another as is_cross_origin;
 use std::sync::Arc;
 
 /// Pages can load only resources of this app, and send requests and forms only to it. Inline code
@@ -54,15 +54,15 @@ pub(crate) async fn set_security_headers(request: Request, next: Next) -> Respon
     response
 }
 
-/// Rejects changes that a browser requests for a page of another origin. There is nothing to steal,
-/// but other sites must not register names on behalf of their visitors.
+/// Rejects changes that a browser requests for a page of another origin. The app has no private
+/// data, but other sites must not register names on behalf of their visitors.
 pub(crate) async fn reject_cross_origin_writes(
     State(app): State<Arc<App>>,
     request: Request,
     next: Next,
 ) -> Response {
     let is_cross_origin_write =
-        !request.method().is_safe() && origin::is_another(request.uri(), request.headers());
+        !request.method().is_safe() && is_cross_origin(request.uri(), request.headers());
     if is_cross_origin_write {
         return app.problem_response(request.uri(), &Problem::CrossSite);
     }

@@ -88,6 +88,7 @@ impl Name {
     /// [`NameError`], which says which rule of this module the text violates.
     pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
+        // White space is trimmed here, but invisible characters at the ends are still present.
         let with_invisible_ends = normalised.trim_matches(is_blank);
         if with_invisible_ends.is_empty() {
             return Err(NameError::Empty);
@@ -119,15 +120,13 @@ impl Name {
             return Err(NameError::DotSegment);
         }
 
-        if !display_name
-            .chars()
-            .any(|c| !is_blank(c) && !is_joiner(c) && !is_combining_mark(c))
-        {
+        let is_visible = |c| !is_blank(c) && !is_joiner_or_selector(c) && !is_combining_mark(c);
+        if !display_name.chars().any(is_visible) {
             return Err(NameError::Invisible);
         }
         if display_name
             .chars()
-            .find(|c| !is_joiner(*c))
+            .find(|c| !is_joiner_or_selector(*c))
             .is_some_and(is_combining_mark)
         {
             return Err(NameError::StartsWithMark);
@@ -162,24 +161,31 @@ impl Name {
 /// Removes everything invisible from both ends, except what changes how the first or the last
 /// character is drawn.
 fn trim_invisible(text: &str) -> &str {
-    let is_trimmable = |c| is_blank(c) || is_joiner(c) || changes_direction(c) || is_invisible(c);
-    let is_zero_width = |c| matches!(c, '\u{200C}' | '\u{200D}');
-    let rest = text.trim_start_matches(is_trimmable);
-    let visible = rest.trim_end_matches(is_trimmable);
+    let is_trimmable = |c| {
+        is_blank(c) || is_joiner_or_selector(c) || changes_direction(c) || is_forbidden_invisible(c)
+    };
+    let without_prefix = text.trim_start_matches(is_trimmable);
+    let visible = without_prefix.trim_end_matches(is_trimmable);
 
     // Keep the joiners that shape the first character.
-    let mut removed_prefix = &text[..text.len() - rest.len()];
+    let mut removed_prefix = &text[..text.len() - without_prefix.len()];
     if visible.starts_with(is_shaped_by_joiners) {
-        removed_prefix = removed_prefix.trim_end_matches(is_zero_width);
+        removed_prefix = removed_prefix.trim_end_matches(is_zero_width_joiner_or_non_joiner);
     }
 
     // Keep the joiners and variation selectors that can change the last character. None can change
     // an ASCII letter, and U+200C and U+200D change only the scripts that they shape.
-    let mut removed_suffix = &rest[visible.len()..];
+    let mut removed_suffix = &without_prefix[visible.len()..];
     if !visible.ends_with(|c: char| c.is_ascii_alphabetic()) {
-        let is_shaped = visible.ends_with(is_shaped_by_joiners);
-        removed_suffix = removed_suffix
-            .trim_start_matches(|c: char| is_joiner(c) && (is_shaped || !is_zero_width(c)));
+        let ends_with_shaped_char = visible.ends_with(is_shaped_by_joiners);
+        let can_change_last_char = |c: char| {
+            if is_zero_width_joiner_or_non_joiner(c) {
+                ends_with_shaped_char
+            } else {
+                is_joiner_or_selector(c)
+            }
+        };
+        removed_suffix = removed_suffix.trim_start_matches(can_change_last_char);
     }
 
     &text[removed_prefix.len()..text.len() - removed_suffix.len()]
@@ -198,9 +204,10 @@ fn is_shaped_by_joiners(c: char) -> bool {
 
 /// Computes the key that is compared; see the module documentation.
 pub(crate) fn comparison_key(text: &str) -> String {
+    // Unicode defines compatibility caseless matching as this sequence, with case folding twice.
     let folded: String = text
         .chars()
-        .filter(|c| !is_joiner(*c))
+        .filter(|c| !is_joiner_or_selector(*c))
         .nfd()
         .default_case_fold()
         .nfkd()
@@ -225,7 +232,7 @@ fn is_blank(c: char) -> bool {
 
 /// Invisible characters that are needed for spelling. They are kept in the name, but ignored in
 /// comparisons.
-fn is_joiner(c: char) -> bool {
+fn is_joiner_or_selector(c: char) -> bool {
     matches!(c,
         '\u{034F}'                      // combining grapheme joiner
         | '\u{180B}'..='\u{180D}' | '\u{180F}' // Mongolian variation selectors
@@ -236,12 +243,17 @@ fn is_joiner(c: char) -> bool {
     )
 }
 
+fn is_zero_width_joiner_or_non_joiner(c: char) -> bool {
+    matches!(c, '\u{200C}' | '\u{200D}')
+}
+
+/// Unicode's bidirectional marks, embeddings, overrides and isolates.
 fn changes_direction(c: char) -> bool {
     matches!(c, '\u{061C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Invisible characters that no spelling needs.
-fn is_invisible(c: char) -> bool {
+/// Invisible characters that no spelling needs, such as the soft hyphen and the zero-width space.
+fn is_forbidden_invisible(c: char) -> bool {
     matches!(c,
         '\u{00AD}'
         | '\u{115F}'
@@ -271,7 +283,7 @@ fn forbidden_kind(c: char) -> Option<&'static str> {
         '\u{2028}' | '\u{2029}' => Some("a line or paragraph separator"),
         c if changes_direction(c) => Some("a character that changes the direction of text"),
         '\u{FFFD}' => Some("the replacement character for unreadable text"),
-        c if is_invisible(c) => Some("an invisible character"),
+        c if is_forbidden_invisible(c) => Some("an invisible character"),
         '\u{E000}'..='\u{F8FF}' | '\u{F0000}'..='\u{FFFFD}' | '\u{100000}'..='\u{10FFFD}' => {
             Some("a private-use character")
         }

@@ -32,11 +32,12 @@ const PAGE_LEN: usize = 20;
 /// The common parts of all pages.
 struct PageLayout<'a> {
     host: &'a str,
+    // The URLs of the assets.
     style: String,
     script: String,
     icon: &'static str,
     has_console: bool,
-    /// The script counts ages from here, because the visitor's clock may be wrong.
+    /// The server's time, from which the script computes ages. The visitor's clock may be wrong.
     now: String,
 }
 
@@ -49,8 +50,8 @@ struct RegistrationForm {
     submission: Option<Submission>,
     /// Whether the visitor came for something else, so that the field must not take the focus.
     is_secondary: bool,
-    /// Whether the page confirms a name. Screen readers then read that with the field, since they
-    /// start there.
+    /// Whether the page confirms a name. The field then refers to the confirmation, so that screen
+    /// readers, which start at the focused field, read it out.
     has_confirmation: bool,
 }
 
@@ -62,6 +63,7 @@ impl RegistrationForm {
         }
     }
 
+    /// The URL to which the form is sent. It retries `submission`, or else starts a new one.
     fn action(&self) -> String {
         self.submission
             .unwrap_or_else(Submission::random)
@@ -196,7 +198,7 @@ pub(crate) fn render_rows(app: &App, entries: &[Entry]) -> String {
     })
 }
 
-fn respond(app: &App, result: Result<Response, Problem>) -> Response {
+fn response_or_problem(app: &App, result: Result<Response, Problem>) -> Response {
     result.unwrap_or_else(|error| problem_response(app, &error))
 }
 
@@ -210,16 +212,17 @@ pub(crate) async fn home(State(app): State<Arc<App>>, uri: Uri) -> Response {
 
 async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     let mut cursor = None;
-    let mut registered = None;
-    let mut node = None;
+    // After a registration, the redirect passes the name and the storage node that confirmed it.
+    let mut registered_name = None;
+    let mut node_id = None;
     // Other sites can add parameters to links, so unknown ones are ignored.
     for (field, value) in
         parse_form(uri.query().unwrap_or_default().as_bytes()).map_err(Problem::BadQuery)?
     {
         match field.as_str() {
             "cursor" => cursor = Some(Cursor::decode(&value)?),
-            "registered" => registered = Name::parse(&value).ok(),
-            "node" => node = u64::from_str_radix(&value, 16).ok(),
+            "registered" => registered_name = Name::parse(&value).ok(),
+            "node" => node_id = u64::from_str_radix(&value, 16).ok(),
             _ => {}
         }
     }
@@ -233,27 +236,28 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
         revision,
     } = page.map_err(Problem::read_failed)?;
 
-    let confirmed = match registered {
+    let confirmed = match registered_name {
         Some(name) => confirmation_row(app, &name).await?,
         None => None,
     };
-    let node = match node {
+    let node = match node_id {
         Some(id) if confirmed.is_some() => Some(app.registry.node_name(id).await),
         _ => None,
     };
 
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
     // Only the first page has a `total`.
+    let is_first = total.is_some();
     let page = ListPage {
         layout: app.page_layout(),
         form: RegistrationForm {
-            is_secondary: total.is_none(),
+            is_secondary: !is_first,
             has_confirmation: confirmed.is_some(),
             ..RegistrationForm::default()
         },
         confirmed,
         node,
-        is_first: total.is_some(),
+        is_first,
         revision,
         count: group_digits(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
@@ -267,8 +271,8 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     Ok(render(StatusCode::OK, &page))
 }
 
-/// The entry for a confirmation, if the name is registered: anybody can create a link to one. An
-/// outage fails the page, whereas other errors only leave out the confirmation.
+/// Looks up the name to confirm, because `?registered=` alone does not prove that it is registered.
+/// An outage fails the page, whereas other errors only leave out the confirmation.
 async fn confirmation_row(app: &App, name: &Name) -> Result<Option<EntryRow>, Problem> {
     match app.registry.lookup(name).await {
         Ok(entry) => Ok(entry.map(|entry| app.entry_row(entry))),
@@ -279,7 +283,7 @@ async fn confirmation_row(app: &App, name: &Name) -> Result<Option<EntryRow>, Pr
 
 /// `POST /names`
 pub(crate) async fn register(State(app): State<Arc<App>>, request: Request) -> Response {
-    respond(&app, try_register(&app, request).await)
+    response_or_problem(&app, try_register(&app, request).await)
 }
 
 /// Answers `POST /names` on an overloaded instance. The page keeps the name and the ticket for
@@ -306,11 +310,11 @@ async fn read_form(request: Request) -> Result<(String, Submission), Problem> {
 async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
     let (input, submission) = read_form(request).await?;
     let RegisteredName { name, node_id, .. } = app.register(&input, submission).await?;
-    let node_id = node_id
+    let node_param = node_id
         .map(|id| format!("&node={id:x}"))
         .unwrap_or_default();
     Ok(Redirect::to(&format!(
-        "/?registered={}{node_id}",
+        "/?registered={}{node_param}",
         percent_encode(name.display_name())
     ))
     .into_response())
@@ -318,13 +322,13 @@ async fn try_register(app: &App, request: Request) -> Result<Response, Problem> 
 
 /// `GET /names?name=…`: the target of the lookup form.
 pub(crate) async fn redirect_to_name(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    respond(&app, try_redirect_to_name(&uri))
+    response_or_problem(&app, try_redirect_to_name(&uri))
 }
 
 fn try_redirect_to_name(uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
-    // A form that was not accepted leaves its parameters in the address bar, so they are ignored
-    // here. `quorate-resend` tells the balancer that it may repeat the request.
+    // After a failed `POST /names`, the address bar shows the form's URL. Opening that URL must
+    // work, so its parameters are accepted and ignored. `quorate-resend` is meant for the balancer.
     let [input, ..] = parse_fields(query, ["name", "ticket", "unsure", "quorate-resend"])
         .map_err(Problem::BadQuery)?;
     let Some(input) = input else {
@@ -358,7 +362,7 @@ pub(crate) async fn lookup(
     State(app): State<Arc<App>>,
     name: Result<Path<String>, PathRejection>,
 ) -> Response {
-    respond(&app, try_lookup(&app, name).await)
+    response_or_problem(&app, try_lookup(&app, name).await)
 }
 
 async fn try_lookup(
@@ -393,7 +397,7 @@ async fn try_lookup(
     Ok(render(status, &page))
 }
 
-/// A problem as a page.
+/// The error page for a failed request.
 pub(crate) fn problem_response(app: &App, problem: &Problem) -> Response {
     problem_response_with_form(app, problem, retry_form(problem))
 }
@@ -472,7 +476,7 @@ fn problem_response_with_form(
 fn title_and_text(problem: &Problem) -> (String, String) {
     let with_message = |title: &str| (title.to_owned(), to_sentence(&problem.to_string()));
     match problem {
-        // These two pages need no text: the form shows the error, or the page the existing entry.
+        // These two pages need no text, because they show the field's error or the existing entry.
         Problem::InvalidName { .. } => ("Invalid name".to_owned(), String::new()),
         Problem::Taken { name, .. } => {
             (format!("“{}” is taken", name.display_name()), String::new())

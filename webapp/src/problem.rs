@@ -33,9 +33,10 @@ pub(crate) enum Problem {
     #[error("this name is not registered")]
     NotRegistered,
     /// The store did not answer, or returned an error.
-    #[error("{}", store_message(.error))]
+    #[error("{}", store_error_message(.error))]
     Store {
-        /// The name and its submission, for another attempt. `None` if the request was a read.
+        /// The name and its submission, which holds the idempotency key for another attempt. `None`
+        /// if the request was a read.
         registration: Option<Box<(Name, Submission)>>,
         /// The error.
         error: StoreError,
@@ -157,7 +158,7 @@ impl Problem {
     }
 }
 
-fn store_message(error: &StoreError) -> String {
+fn store_error_message(error: &StoreError) -> String {
     match error {
         StoreError::NoQuorum(_) => {
             "the store has no majority right now; nothing was stored; try again".to_owned()

@@ -31,7 +31,7 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a registration, including further attempts after a lost response.
 pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the store check of `/readyz`. Without a quorum, every check takes this long. It must
-/// be below the 500 ms that balancers wait, or they would take all instances for dead.
+/// be below the 500 ms that balancers wait, or they would consider all instances dead.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a transaction is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -98,17 +98,17 @@ impl Registry {
         Registry { client }
     }
 
-    /// Registers `name` as `stored`, if it is still available.
+    /// Writes `submitted` as the entry of `name`, if the name is still available.
     ///
     /// # Errors
     /// [`StoreError`]; within [`REGISTER_TIMEOUT`].
     pub(crate) async fn register(
         &self,
         name: &Name,
-        stored: &StoredEntry,
+        submitted: &StoredEntry,
     ) -> Result<Registration, StoreError> {
         let deadline = Instant::now() + REGISTER_TIMEOUT;
-        let failure_reason = match timeout_at(deadline, self.try_register(name, stored)).await {
+        let failure_reason = match timeout_at(deadline, self.try_register(name, submitted)).await {
             Ok(Err(StoreError::OutcomeUnknown(reason))) => reason,
             Ok(result) => return result,
             Err(_) => "no response in time".to_owned(),
@@ -119,7 +119,7 @@ impl Registry {
             reason = failure_reason,
             "lost the response to a registration"
         );
-        match timeout_at(deadline, self.retry_until_resolved(name, stored)).await {
+        match timeout_at(deadline, self.retry_until_outcome_known(name, submitted)).await {
             Ok(result) => Ok(result?),
             Err(_) => Err(StoreError::OutcomeUnknown(failure_reason)),
         }
@@ -128,26 +128,26 @@ impl Registry {
     async fn try_register(
         &self,
         name: &Name,
-        stored: &StoredEntry,
+        submitted: &StoredEntry,
     ) -> Result<Registration, StoreError> {
-        let response = self.client.txn(create_if_absent(name, stored)).await;
-        parse_txn_response(stored, response.map_err(to_store_error)?)
+        let response = self.client.txn(create_if_absent(name, submitted)).await;
+        parse_txn_response(submitted, response.map_err(to_store_error)?)
     }
 
     /// Repeats a registration until its outcome is known. An attempt that fails says nothing about
     /// the earlier ones.
-    async fn retry_until_resolved(
+    async fn retry_until_outcome_known(
         &self,
         name: &Name,
-        stored: &StoredEntry,
+        submitted: &StoredEntry,
     ) -> Result<Registration, BadEntry> {
         loop {
             sleep(RETRY_DELAY).await;
-            match self.try_register(name, stored).await {
+            match self.try_register(name, submitted).await {
                 Ok(registration) => return Ok(registration),
                 Err(StoreError::Corrupt(error)) => return Err(error),
                 Err(StoreError::Refused(_) | StoreError::Exhausted(_)) => {
-                    if let Some(registration) = self.read_outcome(name, stored).await {
+                    if let Some(registration) = self.read_outcome(name, submitted).await {
                         return Ok(registration);
                     }
                 }
@@ -158,19 +158,19 @@ impl Registry {
         }
     }
 
-    /// The outcome of an earlier attempt, if a read can tell it. A store that has become full can
-    /// still be read.
+    /// Reads the name's entry to learn the outcome of an earlier attempt, which works even if the
+    /// store has become full. `None` if there is no entry, or if the read fails.
     pub(crate) async fn read_outcome(
         &self,
         name: &Name,
-        stored: &StoredEntry,
+        submitted: &StoredEntry,
     ) -> Option<Registration> {
         let existing = self.get_stored_entry(name).await.ok()??;
         let node_id = None;
-        Some(classify_existing_entry(stored, existing, node_id))
+        Some(classify_existing_entry(submitted, existing, node_id))
     }
 
-    /// The name of a storage node, or its ID if the store does not tell.
+    /// The name of a storage node, or its ID in hexadecimal if the name is not available.
     pub(crate) async fn node_name(&self, id: u64) -> String {
         let linearizable = false;
         let list = self.client.member_list(linearizable).await;
@@ -264,11 +264,11 @@ fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
 
 /// The transaction that registers a name: if there is no entry, it writes one and adds it to both
 /// indexes; otherwise it reads the existing one.
-fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
+fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
     let key = name_key(name.display_name());
-    let value = bytes::Bytes::from(stored.encode());
+    let value = bytes::Bytes::from(submitted.encode());
     // The entry's place in the list of names, which is ordered by time.
-    let position = stored.position();
+    let position = submitted.position();
 
     let op = |request| RequestOp {
         request: Some(request),

@@ -1,12 +1,12 @@
-//! The lookup by the beginning of a name, which ignores accents and the form of apostrophes.
+//! Finds the names that begin with a query, ignoring accents and the form of apostrophes.
 //!
 //! The search needs no index, so it also finds the names that earlier releases write. It reads the
 //! primary keys in order. After each read, the last key shows where the next match can be at the
 //! earliest, and the next read starts there. The cost therefore depends on the number of spellings
-//! of the text, not on the number of names.
+//! of the query, not on the number of names.
 //!
 //! A comparison key is the normalized form of a name, under which it is stored. A *spelling* is a
-//! beginning of such a key that equals the text apart from accents, such as `josé` for `jose`.
+//! beginning of such a key that equals the query apart from accents, such as `josé` for `jose`.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, key_after, name_key, prefix_end};
@@ -17,16 +17,16 @@ use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use unicode_normalization::char::decompose_canonical;
 
-/// How many characters are examined to find the start of the next read. Examining all takes longer
-/// than a few reads.
-const LOOKAHEAD_CHARS: usize = 4096;
+/// How many consecutive code points are tried to find the start of the next read. Trying all of
+/// Unicode would take longer than a few more reads.
+const CANDIDATES_MAX: usize = 4096;
 
-/// The names that begin with a text.
+/// The names that begin with a query.
 #[derive(Debug)]
 pub(crate) struct SearchResults {
-    /// The entry of the text itself.
+    /// The entry of the name that equals the query.
     pub exact: Option<Entry>,
-    /// The first of the others, in alphabetical order.
+    /// The first of the other matching names, in alphabetical order.
     pub others: Vec<Entry>,
     pub has_more: bool,
     /// The result contains all changes up to this revision.
@@ -53,8 +53,9 @@ pub(crate) async fn search(
         .map(|kv| StoredEntry::decode(&kv.value))
         .transpose()?;
 
+    // One match beyond the limit shows whether there are more.
     let mut search = PrefixSearch::new(prefix.key(), limit + 1);
-    // An empty text would match every name.
+    // An empty query would match every name.
     let mut next_key = if search.folded_query.is_empty() {
         None
     } else {
@@ -78,7 +79,7 @@ pub(crate) async fn search(
     }
 
     let mut matches = search.matches;
-    matches.sort_by(|a, b| a.0.cmp(&b.0));
+    matches.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
     Ok(SearchResults {
         exact: exact.map(|stored| stored.entry),
         has_more: matches.len() > limit,
@@ -92,16 +93,16 @@ pub(crate) async fn search(
 }
 
 struct PrefixSearch<'a> {
-    /// The comparison key of the text.
+    /// The comparison key of the query.
     query: &'a str,
     /// `query` without accents, see [`fold_accents`].
     folded_query: String,
     /// The limit applies to each spelling. In the store, every Joseph sorts before José, and would
     /// use up a common limit.
     limit_per_spelling: usize,
-    /// The spelling of the text in the last match, and how many names with it were found.
-    spelling: String,
-    spelling_matches: usize,
+    /// The spelling of the query in the last match, and how many names with it were found.
+    current_spelling: String,
+    current_spelling_matches: usize,
     /// The names, with their folded keys.
     matches: Vec<(String, Entry)>,
 }
@@ -112,8 +113,8 @@ impl<'a> PrefixSearch<'a> {
             query,
             folded_query: fold_accents(query),
             limit_per_spelling,
-            spelling: String::new(),
-            spelling_matches: 0,
+            current_spelling: String::new(),
+            current_spelling_matches: 0,
             matches: Vec::new(),
         }
     }
@@ -127,38 +128,41 @@ impl<'a> PrefixSearch<'a> {
             return;
         };
 
-        if spelling != self.spelling {
-            self.spelling = spelling.to_owned();
-            self.spelling_matches = 0;
+        if spelling != self.current_spelling {
+            self.current_spelling = spelling.to_owned();
+            self.current_spelling_matches = 0;
         }
 
+        // The exact match is reported separately.
         if key != self.query
-            && self.spelling_matches < self.limit_per_spelling
+            && self.current_spelling_matches < self.limit_per_spelling
             && let Some(stored) = StoredEntry::from_primary_kv(kv)
         {
-            self.spelling_matches += 1;
+            self.current_spelling_matches += 1;
             self.matches.push((fold_accents(key), stored.entry));
         }
     }
 
-    /// The first key after `last` that is worth reading.
-    fn next_start_key(&self, last: &[u8]) -> Bytes {
-        match strip_key_prefix(last).map(|key| compare_prefix(key, &self.folded_query)) {
+    /// The key at which the next read starts, after a read that ended with `last_key`. No skipped
+    /// key could have been added to the matches.
+    fn next_start_key(&self, last_key: &[u8]) -> Bytes {
+        match strip_key_prefix(last_key).map(|key| compare_prefix(key, &self.folded_query)) {
             // This spelling has enough matches, so its remaining names are skipped.
             Some(PrefixComparison::Match(spelling))
-                if self.spelling_matches >= self.limit_per_spelling =>
+                if self.current_spelling_matches >= self.limit_per_spelling =>
             {
                 kv_client::prefix_end(format!("{BY_NAME}{spelling}").as_bytes())
             }
+            // Skip to the next character that could match at the position of the mismatch.
             Some(PrefixComparison::Mismatch {
-                common,
-                found,
-                rest,
-            }) => match next_candidate(found, rest) {
-                Some(next) => Bytes::from(format!("{BY_NAME}{common}{next}")),
-                None => key_after(last),
+                matched_prefix,
+                key_char,
+                remaining_query,
+            }) => match next_candidate_char(key_char, remaining_query) {
+                Some(next) => Bytes::from(format!("{BY_NAME}{matched_prefix}{next}")),
+                None => key_after(last_key),
             },
-            _ => key_after(last),
+            _ => key_after(last_key),
         }
     }
 }
@@ -167,56 +171,57 @@ fn strip_key_prefix(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix(BY_NAME)
 }
 
-/// How a comparison key relates to a folded text.
+/// How a comparison key relates to a folded query.
 enum PrefixComparison<'a> {
-    /// The key begins with the text, in this spelling.
+    /// The key begins with the query, in this spelling.
     Match(&'a str),
-    /// After `common`, the key has `found` where the text continues with `rest`.
+    /// After `matched_prefix`, the key has `key_char`, but the query has `remaining_query`.
     Mismatch {
-        common: &'a str,
-        found: char,
-        rest: &'a str,
+        matched_prefix: &'a str,
+        key_char: char,
+        remaining_query: &'a str,
     },
-    /// The key ends before the text does.
+    /// The key ends before the query does.
     KeyTooShort,
 }
 
 fn compare_prefix<'a>(key: &'a str, folded_query: &'a str) -> PrefixComparison<'a> {
-    let mut rest = folded_query;
-    for (offset, found) in key.char_indices() {
-        let (spelling, following) = key.split_at(offset + found.len_utf8());
-        let folded = fold_char(found, following);
-        if folded.starts_with(rest) {
+    let mut remaining_query = folded_query;
+    for (offset, key_char) in key.char_indices() {
+        let (spelling, following) = key.split_at(offset + key_char.len_utf8());
+        let folded = fold_char(key_char, following);
+        if folded.starts_with(remaining_query) {
             return PrefixComparison::Match(spelling);
         }
 
-        let Some(remainder) = rest.strip_prefix(folded.as_str()) else {
+        let Some(remainder) = remaining_query.strip_prefix(folded.as_str()) else {
             return PrefixComparison::Mismatch {
-                common: &key[..offset],
-                found,
-                rest,
+                matched_prefix: &key[..offset],
+                key_char,
+                remaining_query,
             };
         };
-        rest = remainder;
+        remaining_query = remainder;
     }
     PrefixComparison::KeyTooShort
 }
 
-/// A character after `found`, such that none between the two can begin `rest`. `None` if no keys
-/// can be skipped.
-fn next_candidate(found: char, rest: &str) -> Option<char> {
-    // What a space stands for depends on the next character, so later keys with a space can still
-    // match.
-    if found == ' ' && rest.starts_with([' ', '\'']) {
+/// The next character after `key_char` that could match the start of `remaining_query`, or the last
+/// one tried if there is none among [`CANDIDATES_MAX`]. `None` if no keys can be skipped.
+fn next_candidate_char(key_char: char, remaining_query: &str) -> Option<char> {
+    // A space folds to a space or to an apostrophe, depending on the next character. Later keys
+    // with a space at this position can therefore still match.
+    if key_char == ' ' && remaining_query.starts_with([' ', '\'']) {
         return None;
     }
 
-    for (distance, candidate) in (found..=char::MAX).enumerate().skip(1) {
-        if distance == LOOKAHEAD_CHARS {
+    for (distance, candidate) in (key_char..=char::MAX).enumerate().skip(1) {
+        if distance == CANDIDATES_MAX {
             return Some(candidate);
         }
-        let folded = fold_char(candidate, "");
-        if folded.starts_with(rest) || rest.starts_with(folded.as_str()) {
+        let following = "";
+        let folded = fold_char(candidate, following);
+        if folded.starts_with(remaining_query) || remaining_query.starts_with(folded.as_str()) {
             return Some(candidate);
         }
     }
@@ -241,7 +246,8 @@ fn fold_char(c: char, following: &str) -> String {
 
     let mut folded = String::new();
     decompose_canonical(c, |part| match part {
-        // The marks of other scripts, such as the vowel signs of Devanagari, are not accents.
+        // Drop the combining accents. The marks of other scripts, such as the vowel signs of
+        // Devanagari, are kept.
         '\u{300}'..='\u{36F}' => {}
         '`' | '\u{2018}' | '\u{2019}' | '\u{2BB}' | '\u{2BC}' | '\u{2032}' => folded.push('\''),
         // Unicode does not decompose these letters.
@@ -267,15 +273,16 @@ mod tests {
     proptest! {
         #[test]
         fn no_match_is_skipped(typed in TEXT_PATTERN, keys in prop::collection::btree_set(TEXT_PATTERN, 1..40)) {
-            let search = PrefixSearch::new(&typed, 1);
+            let limit_per_spelling = 1;
+            let search = PrefixSearch::new(&typed, limit_per_spelling);
             prop_assume!(!search.folded_query.is_empty());
-            let stored = |key: &str| Bytes::from(format!("{BY_NAME}{key}"));
+            let store_key = |key: &str| Bytes::from(format!("{BY_NAME}{key}"));
             for key in &keys {
                 let is_match = matches!(compare_prefix(key, &search.folded_query), PrefixComparison::Match(_));
                 prop_assert_eq!(is_match, fold_accents(key).starts_with(&search.folded_query));
-                let next = search.next_start_key(&stored(key));
-                prop_assert!(next > stored(key));
-                for skipped in keys.iter().filter(|other| *other > key && stored(other) < next) {
+                let next = search.next_start_key(&store_key(key));
+                prop_assert!(next > store_key(key));
+                for skipped in keys.iter().filter(|other| *other > key && store_key(other) < next) {
                     prop_assert!(!fold_accents(skipped).starts_with(&search.folded_query), "{:?}", skipped);
                 }
             }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use http::Request;
 use hyper::body::Incoming;
 use kv_serve::internals::{FileBudget, bind_host};
-use kv_serve::{Clients, Port, Security, Sender, Timing};
+use kv_serve::{Clients, Port, Security, Sender as ClientIdentity, Timing};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ const RESERVED_FILES: usize = 64;
 /// Maximum number of concurrent requests. Each open page has one, and a single client, such as the
 /// balancer, can use at most half of them.
 const REQUESTS_MAX: usize = 2 * CONNECTIONS_MAX;
-/// How much of a request a client can send before the app reads it: more than any name needs.
+/// The HTTP/2 flow-control window: how much of a request a client can send before the app reads it.
 const WINDOW_BYTES: u32 = 64 << 10;
 /// Time that requests in flight have to finish on shutdown: longer than a registration can take.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,12 +83,14 @@ impl Server {
     /// Serves until `shutdown` resolves. Then stops accepting connections, lets requests in flight
     /// finish, and returns after `DRAIN_TIMEOUT` at the latest.
     pub async fn serve(self, router: Router, shutdown: impl Future<Output = ()> + Send) {
+        // Each connection needs one open file, so the system's limit can lower the maximum.
         let budget = FileBudget {
             connections_max: CONNECTIONS_MAX,
             per_connection: 1,
             reserved: RESERVED_FILES,
         };
-        let connections_max = budget.connection_limit(kv_serve::raise_open_files());
+        let open_files_max = kv_serve::raise_open_files();
+        let connections_max = budget.connection_limit(open_files_max);
 
         let stop = CancellationToken::new();
         let port = Port {
@@ -100,11 +102,12 @@ impl Server {
             drain_timeout: DRAIN_TIMEOUT,
         };
 
-        let make_service = move |_client: Sender| {
+        let make_service = move |_client: ClientIdentity| {
             let router = router.clone();
             move |request: Request<Incoming>| {
                 let response = router.clone().call(request);
                 async move {
+                    // The router's error type is `Infallible`.
                     let Ok(response) = response.await;
                     response
                 }

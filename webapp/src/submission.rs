@@ -1,8 +1,9 @@
 //! Recognizes a form that is sent more than once, by the balancer, the page's script or a second
 //! click, so that visitors are not told that their own name is taken.
 //!
-//! This state travels in the query of the form's address, which instances of earlier releases
-//! ignore. They would reject a hidden field.
+//! The query of the form's address has two parameters for this: `ticket` is an idempotency key, and
+//! `unsure` says that an earlier request may have stored the name. Instances of earlier releases
+//! ignore the query, whereas they would reject a hidden field.
 
 use crate::name::Name;
 use crate::urls::parse_form;
@@ -51,8 +52,9 @@ impl Submission {
         )
     }
 
-    /// The id of the registration. Ids are part of the keys of the list, so they must differ even
-    /// if a client uses one ticket for two names.
+    /// The id that is stored with the name, by which a retry recognizes its own entry. It is a hash
+    /// of the ticket and the name, because ids are part of the index keys, and must differ even if
+    /// a client uses one ticket for two names.
     pub(crate) fn registration_id(self, name: &Name) -> u128 {
         let mut id = [0; 16];
         blake3::Hasher::new()

@@ -36,7 +36,7 @@ pub(crate) fn parse_form(text: &[u8]) -> Result<Vec<(String, String)>, FormError
     {
         let (name, value) = match part.iter().position(|byte| *byte == b'=') {
             Some(index) => (&part[..index], &part[index + 1..]),
-            None => (part, &part[..0]),
+            None => (part, b"".as_slice()),
         };
         pairs.push((percent_decode(name)?, percent_decode(value)?));
     }
@@ -70,8 +70,8 @@ fn percent_decode(text: &[u8]) -> Result<String, FormError> {
         bytes.push(match byte {
             b'+' => b' ',
             b'%' => match (
-                rest.next().and_then(hex_digit),
-                rest.next().and_then(hex_digit),
+                rest.next().and_then(parse_hex_digit),
+                rest.next().and_then(parse_hex_digit),
             ) {
                 (Some(high), Some(low)) => high << 4 | low,
                 _ => return Err(FormError::BadEscape),
@@ -82,7 +82,7 @@ fn percent_decode(text: &[u8]) -> Result<String, FormError> {
     String::from_utf8(bytes).map_err(|_| FormError::NotUtf8)
 }
 
-fn hex_digit(byte: &u8) -> Option<u8> {
+fn parse_hex_digit(byte: &u8) -> Option<u8> {
     char::from(*byte)
         .to_digit(16)
         .and_then(|digit| u8::try_from(digit).ok())

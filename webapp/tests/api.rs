@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Only ends a test that hangs.
+/// Long enough that only a test that hangs reaches it.
 const TEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 async fn start_store_and_app() -> (FakeStore, TestApp) {
@@ -89,13 +89,17 @@ async fn one_transaction_writes_entry_and_indexes() {
     let stored = store.entries_with_prefix("names/");
     assert_eq!(stored.len(), 3);
     assert_eq!(store.txn_count(), 1);
-    assert_eq!(stored[0].0, "names/by-name/ada");
+    // In key order, `by-time-asc/` comes before `by-time/`.
+    let (primary_key, primary_value) = &stored[0];
+    let (oldest_first_key, oldest_first_value) = &stored[1];
+    let (newest_first_key, newest_first_value) = &stored[2];
+    assert_eq!(primary_key, "names/by-name/ada");
     assert_eq!(
-        stored[0].1, stored[2].1,
+        primary_value, newest_first_value,
         "the newest-first index also contains the entry"
     );
-    assert!(stored[1].0.starts_with("names/by-time-asc/") && stored[1].1.is_empty());
-    assert!(stored[2].0.starts_with("names/by-time/"));
+    assert!(oldest_first_key.starts_with("names/by-time-asc/") && oldest_first_value.is_empty());
+    assert!(newest_first_key.starts_with("names/by-time/"));
 }
 
 #[tokio::test]
@@ -123,8 +127,9 @@ async fn exactly_one_concurrent_registration_succeeds() {
         .partition(|(status, _)| crate::common::is_created(*status));
     assert_eq!(winners.len(), 1);
     assert_eq!(losers.len(), 39);
+    let (_, winning_entry) = &winners[0];
     for (status, response) in losers {
-        assert_eq!((status, &response["entry"]), (409, &winners[0].1));
+        assert_eq!((status, &response["entry"]), (409, winning_entry));
     }
 }
 
@@ -136,6 +141,7 @@ async fn bad_requests_get_an_explanation() {
         send(&app, Method::POST, "/api/names", content_type, body).await
     };
 
+    // The content type, the body, and the expected status, error code and part of the message.
     let cases: [(&'static str, &[u8], u16, &str, &str); 15] = [
         (json_type, b"", 400, "bad_json", "EOF"),
         (json_type, b"{\"name\": \"a\"", 400, "bad_json", "EOF"),
@@ -230,8 +236,8 @@ async fn bad_requests_get_an_explanation() {
         );
     }
 
-    let long = json!({ "name": "x".repeat(65) }).to_string();
-    let response = post(json_type, long.into_bytes()).await;
+    let long_name_body = json!({ "name": "x".repeat(65) }).to_string();
+    let response = post(json_type, long_name_body.into_bytes()).await;
     assert_eq!(
         (response.status, response.message.as_str()),
         (422, "a name has at most 64 characters, this one has 65")
@@ -258,9 +264,9 @@ async fn a_client_that_sends_all_of_a_large_body_gets_the_error() {
         stream.write_all(&[b' '; 1024]).await.unwrap();
     }
 
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).await.unwrap();
-    assert_eq!(&status, b"HTTP/1.1 413");
+    let mut status_line_start = [0; "HTTP/1.1 413".len()];
+    stream.read_exact(&mut status_line_start).await.unwrap();
+    assert_eq!(&status_line_start, b"HTTP/1.1 413");
 }
 
 /// The server does not wait forever for the rest of a body.
@@ -277,12 +283,12 @@ async fn a_large_body_that_never_ends_is_rejected() {
         .await
         .unwrap();
 
-    let mut status = [0; 12];
-    let read = stream.read_exact(&mut status);
+    let mut status_line_start = [0; "HTTP/1.1 413".len()];
+    let read = stream.read_exact(&mut status_line_start);
     let read = tokio::time::timeout(TEST_TIMEOUT, read).await;
     read.expect("a response").unwrap();
     // Had the server waited until the timeout for the whole body, the status would be 408.
-    assert_eq!(&status, b"HTTP/1.1 413");
+    assert_eq!(&status_line_start, b"HTTP/1.1 413");
 }
 
 #[tokio::test]
@@ -344,7 +350,7 @@ async fn wrong_methods_and_paths_are_rejected() {
 
 async fn register_many(app: &TestApp, count: usize) {
     for n in 0..count {
-        // Three per millisecond: their order must also be the same in both directions.
+        // Three names share each millisecond, so that paging must order names with equal times.
         if n % 3 == 0 {
             app.clock.advance(TimeDelta::milliseconds(1));
         }
@@ -364,9 +370,10 @@ fn listed_names(page: &Value) -> Vec<String> {
 async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
     let (store, app) = start_store_and_app().await;
     register_many(&app, 50).await;
+    // Discard the reads so far, so that only those of the pages are checked.
     store.take_range_sizes();
 
-    let mut seen = Vec::new();
+    let mut names = Vec::new();
     let mut path = "/api/names?limit=7".to_owned();
     let mut times = Vec::new();
     loop {
@@ -374,7 +381,7 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
         assert_eq!(status, 200, "{page}");
         // One key more than the limit shows whether there is a next page.
         assert!(store.take_range_sizes().iter().all(|keys| *keys <= 8));
-        seen.extend(listed_names(&page));
+        names.extend(listed_names(&page));
         times.extend(
             page["names"]
                 .as_array()
@@ -389,8 +396,8 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
     }
 
     assert!(times.is_sorted_by(|a, b| a >= b), "newest first: {times:?}");
-    assert_eq!(seen.len(), 50);
-    assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 50);
+    assert_eq!(names.len(), 50);
+    assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), 50);
 }
 
 #[tokio::test]

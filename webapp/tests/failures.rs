@@ -33,25 +33,25 @@ async fn without_a_quorum_nothing_is_stored_and_clients_get_an_error() {
     store.set_no_leader(true);
 
     // Each request waits for a leader until its timeout, so they run at the same time.
-    let (registered, listed, response, home) = tokio::join!(
+    let (api_registration, api_list, form_response, (home_status, _)) = tokio::join!(
         app.register("Ada"),
         app.get_json("/api/names"),
         app.submit("Ada"),
         app.get_page("/")
     );
 
-    assert_eq!(status_and_code(&registered), (503, "no_quorum"));
-    assert_eq!(status_and_code(&listed), (503, "no_quorum"));
-    assert_eq!(header(&response, "retry-after"), "1");
+    assert_eq!(status_and_code(&api_registration), (503, "no_quorum"));
+    assert_eq!(status_and_code(&api_list), (503, "no_quorum"));
+    assert_eq!(header(&form_response, "retry-after"), "1");
 
-    let (status, page) = read_text(response).await;
+    let (status, page) = read_text(form_response).await;
     assert_eq!(status, 503);
     assert!(
         page.contains("A majority of the storage nodes") && page.contains("Nothing was stored"),
         "{page}"
     );
     assert!(page.contains("value=\"Ada\""), "the form keeps the name");
-    assert_eq!(home.0, 503);
+    assert_eq!(home_status, 503);
     assert!(store.entries_with_prefix("").is_empty());
 
     store.set_no_leader(false);
@@ -132,10 +132,11 @@ async fn a_first_attempt_that_commits_after_the_second_has_no_effect() {
 /// Both visitors have the same host, time and spelling, so only the id tells their entries apart.
 #[tokio::test]
 async fn first_commit_wins_between_a_delayed_and_a_competing_registration() {
-    for (other_commits_first, expected) in [(false, [201, 409]), (true, [409, 201])] {
+    // The statuses are those of the delayed and of the competing registration.
+    for (other_commits_first, expected_statuses) in [(false, [201, 409]), (true, [409, 201])] {
         let (store, app) = start_store_and_app().await;
         store.fail_next_txn(Fault::Delay);
-        // The first attempt meets that fault, so it is the retry that waits in the store.
+        // The first attempt is delayed by that fault, so it is the app's retry that is blocked.
         let (delayed, resume) = start_blocked_registration(&store, &app).await;
 
         if !other_commits_first {
@@ -147,7 +148,10 @@ async fn first_commit_wins_between_a_delayed_and_a_competing_registration() {
         }
         resume.notify_one();
 
-        assert_eq!([delayed.await.unwrap().0, other_response.0], expected);
+        assert_eq!(
+            [delayed.await.unwrap().0, other_response.0],
+            expected_statuses
+        );
         assert_eq!(store.entries_with_prefix("").len(), KEYS_PER_NAME);
     }
 }
@@ -187,8 +191,10 @@ async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
             page.contains("not confirmed yet") && page.contains("value=\"Ada\""),
             "{page}"
         );
-        let form = page.split_once("method=\"post\" action=\"").unwrap().1;
-        action = form.split_once('"').unwrap().0.replace("&#38;", "&");
+        // The next request goes to the `action` of the form on this page, as in a browser.
+        let (_, from_action) = page.split_once("method=\"post\" action=\"").unwrap();
+        let (escaped_action, _) = from_action.split_once('"').unwrap();
+        action = escaped_action.replace("&#38;", "&");
     }
 
     store.set_no_leader(false);
@@ -228,6 +234,7 @@ async fn a_resent_form_is_confirmed_although_the_store_has_become_full() {
     let (store, app) = start_store_and_app().await;
     assert_eq!(app.submit_to("/names?ticket=1", "Ada").await.status(), 303);
 
+    // A retry with the same ticket finds its own entry by a read, and is confirmed.
     store.fail_next_txn(Fault::NoSpace);
     assert_eq!(
         app.submit_to("/names?ticket=1&unsure=1", "Ada")
@@ -236,6 +243,7 @@ async fn a_resent_form_is_confirmed_although_the_store_has_become_full() {
         303
     );
 
+    // With another ticket, the name is taken.
     store.fail_next_txn(Fault::NoSpace);
     assert_eq!(
         app.submit_to("/names?ticket=2&unsure=1", "Ada")

@@ -8,6 +8,11 @@ use crate::common::{TestApp, header, read_text};
 use chrono::TimeDelta;
 use reqwest::Method;
 
+/// The number of names on a full page.
+const PAGE_LEN: usize = 20;
+/// The app reads one key more than a page, to learn whether there are further names.
+const KEYS_PER_READ_MAX: usize = PAGE_LEN + 1;
+
 async fn start_store_and_app() -> (FakeStore, TestApp) {
     let store = FakeStore::start().await;
     let app = TestApp::start(&store, "web-1").await;
@@ -130,8 +135,8 @@ async fn all_text_is_escaped() {
 
     for name in names {
         assert_eq!(app.submit(name).await.status(), 303, "{name}");
-        let conflict = read_text(app.submit(name).await).await;
-        assert_eq!(conflict.0, 409);
+        let (conflict_status, conflict_page) = read_text(app.submit(name).await).await;
+        assert_eq!(conflict_status, 409);
 
         let lookup_response = app
             .request(Method::GET, "/names")
@@ -139,10 +144,10 @@ async fn all_text_is_escaped() {
             .send()
             .await
             .unwrap();
-        let entry = app.get_page(header(&lookup_response, "location")).await;
-        assert_eq!(entry.0, 200);
+        let (entry_status, entry_page) = app.get_page(header(&lookup_response, "location")).await;
+        assert_eq!(entry_status, 200);
 
-        for page in [conflict.1, entry.1, app.get_page("/").await.1] {
+        for page in [conflict_page, entry_page, app.get_page("/").await.1] {
             for fragment in ["<script>", "<img", "<i>", "\"onmouseover", " onerror=y>"] {
                 assert!(!page.contains(fragment), "{fragment} in {page}");
             }
@@ -212,6 +217,7 @@ async fn lookup_matches_a_prefix() {
     assert!(page.contains("value=\"ADA\""));
     assert_eq!(app.get_json("/api/names/Ada").await.0, 404);
 
+    // The directional marks around the name are trimmed, so this registers `Ada` itself.
     app.submit("\u{202A}Ada\u{202C}").await;
     let (status, page) = app.get_page("/names/ADA").await;
     assert_eq!(listed_names(&page), ["Ada Lovelace", "Adam Ries"]);
@@ -228,12 +234,14 @@ async fn a_lookup_reads_a_few_pages_however_many_names_match() {
         app.submit(&format!("Ada {count}")).await;
         for (path, match_count) in [("/names/Ada", count), ("/names/Ad", count + 1)] {
             let (_, page) = app.get_page(path).await;
-            assert_eq!(listed_names(&page).len(), usize::min(match_count, 20));
-            assert_eq!(page.contains("Type more of the name"), match_count > 20);
-            // A page has 20 names, and one more key shows whether there are further ones.
+            assert_eq!(listed_names(&page).len(), usize::min(match_count, PAGE_LEN));
+            assert_eq!(
+                page.contains("Type more of the name"),
+                match_count > PAGE_LEN
+            );
             let ranges = store.take_range_sizes();
             assert!(
-                ranges.len() <= 4 && ranges.iter().all(|keys| *keys <= 21),
+                ranges.len() <= 4 && ranges.iter().all(|keys| *keys <= KEYS_PER_READ_MAX),
                 "{ranges:?}"
             );
         }
@@ -249,6 +257,7 @@ fn store_name(store: &FakeStore, name: &str, id: u128) {
     let value = entry.to_string().into_bytes();
 
     store.put(&format!("names/by-name/{}", name.to_lowercase()), &value);
+    // The newest-first index inverts all bits of the time and the id.
     store.put(
         &format!("names/by-time/{:016x}{:032x}", !unix_ms, !id),
         &value,
@@ -259,6 +268,7 @@ fn store_name(store: &FakeStore, name: &str, id: u128) {
 #[tokio::test]
 async fn lookup_ignores_case_accents_and_apostrophe_variants() {
     let (_store, app) = start_store_and_app().await;
+    // Each registered name, with a query that must find it.
     let cases = [
         ("Ada Lovelace", "ADA L"),
         ("Flann O\u{2019}Brien", "Flann O'B"),
@@ -291,8 +301,8 @@ async fn lookup_ignores_case_accents_and_apostrophe_variants() {
 async fn among_many_names_a_lookup_reads_few_and_shows_the_closest_first() {
     let (store, app) = start_store_and_app().await;
     for id in 0..20_000_u128 {
-        let first = ["Ada", "Joan", "Joseph", "Zoë"][id as usize % 4];
-        store_name(&store, &format!("{first} {id}"), id);
+        let first_name = ["Ada", "Joan", "Joseph", "Zoë"][id as usize % 4];
+        store_name(&store, &format!("{first_name} {id}"), id);
     }
     store_name(&store, "José", 20_000);
 
@@ -317,6 +327,7 @@ async fn name_is_listed_only_while_its_primary_key_exists() {
     assert!(page.contains(">1 registered"));
     assert_eq!(app.get_json("/api/names/Ada").await.0, 404);
 
+    // The name is registered again, and is listed once, at its new position.
     assert_eq!(app.register("Ada").await.0, 201);
     assert_eq!(listed_names(&app.get_page("/").await.1), ["Ada", "Grace"]);
 
@@ -344,23 +355,30 @@ async fn names_stay_listed_after_a_range_deletion_has_removed_the_indexes() {
 #[tokio::test]
 async fn a_cursor_beyond_the_end_of_the_index_reads_all_names_only_if_rows_are_missing() {
     let (store, app) = start_store_and_app().await;
+    // Fill the first page, and add the older name `n0`, which is alone on the second page.
     for id in 1..=20 {
         store_name(&store, &format!("n{id}"), id);
     }
-    let other_rows = store.entries_with_prefix("names/by-time");
+    let first_page_rows = store.entries_with_prefix("names/by-time");
     store_name(&store, "n0", 0);
-    let older = link_target(&app.get_page("/").await.1, "Older →").unwrap();
+    let second_page_url = link_target(&app.get_page("/").await.1, "Older →").unwrap();
 
+    // Without its index rows, `n0` is still found by a scan of the primary keys.
     for row in store.entries_with_prefix("names/by-time") {
-        if !other_rows.contains(&row) {
-            store.delete(&row.0);
+        if !first_page_rows.contains(&row) {
+            let (key, _) = &row;
+            store.delete(key);
         }
     }
-    assert_eq!(listed_names(&app.get_page(&older).await.1), ["n0"]);
+    assert_eq!(
+        listed_names(&app.get_page(&second_page_url).await.1),
+        ["n0"]
+    );
 
+    // Once the name itself is deleted, the index is complete again, and no scan is needed.
     store.delete("names/by-name/n0");
     store.take_range_sizes();
-    assert!(listed_names(&app.get_page(&older).await.1).is_empty());
+    assert!(listed_names(&app.get_page(&second_page_url).await.1).is_empty());
     let ranges = store.take_range_sizes();
     assert!(ranges.iter().all(|keys| *keys <= 1), "{ranges:?}");
 }
@@ -386,14 +404,17 @@ async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
         assert!(store.take_range_sizes().iter().sum::<usize>() < 300);
 
         // Each case has the link to follow, and the names on the page before it is followed.
-        for (text, rows) in [
+        for (link_text, expected_range) in [
             ("Older →", 0..20),
             ("Older →", 20..40),
             ("← Newer", 40..50),
             ("← Newer", 20..40),
         ] {
-            assert_eq!(listed_names(&page), remaining_names[rows]);
-            page = app.get_page(&link_target(&page, text).unwrap()).await.1;
+            assert_eq!(listed_names(&page), remaining_names[expected_range]);
+            page = app
+                .get_page(&link_target(&page, link_text).unwrap())
+                .await
+                .1;
         }
         assert_eq!(listed_names(&page), remaining_names[..20]);
         assert!(link_target(&page, "← Newer").is_none());
@@ -440,7 +461,7 @@ async fn pagination_reaches_the_oldest_name_and_returns() {
         [20, 20, 10]
     );
 
-    // Discard the reads so far. On the way back, each may return a page of 20 keys and one more.
+    // Discard the reads so far, so that only those of the way back are checked.
     store.take_range_sizes();
     let mut page = pages.pop().unwrap();
     for expected in [&names_by_page[1], &names_by_page[0]] {
@@ -452,7 +473,10 @@ async fn pagination_reaches_the_oldest_name_and_returns() {
         assert!(link_target(&page, "Older →").is_some());
     }
     assert!(
-        store.take_range_sizes().iter().all(|keys| *keys <= 21),
+        store
+            .take_range_sizes()
+            .iter()
+            .all(|keys| *keys <= KEYS_PER_READ_MAX),
         "the way back also reads only one page at a time"
     );
     assert!(link_target(&page, "← Newer").is_none());
@@ -465,14 +489,19 @@ async fn pagination_reaches_the_oldest_name_and_returns() {
 #[tokio::test]
 async fn invalid_forms_are_rejected() {
     let (store, app) = start_store_and_app().await;
-    let form = "application/x-www-form-urlencoded";
+    let form_type = "application/x-www-form-urlencoded";
     for (content_type, body, status, fragment) in [
-        (form, "name=%FF", 400, "not UTF-8"),
-        (form, "name=%4", 400, "percent"),
-        (form, "name=a&admin=1", 400, "unknown field &#34;admin&#34;"),
-        (form, "name=a&name=b", 400, "twice"),
-        ("text/plain", "name=a", 415, form),
-        (form, "", 422, "at least one character"),
+        (form_type, "name=%FF", 400, "not UTF-8"),
+        (form_type, "name=%4", 400, "percent"),
+        (
+            form_type,
+            "name=a&admin=1",
+            400,
+            "unknown field &#34;admin&#34;",
+        ),
+        (form_type, "name=a&name=b", 400, "twice"),
+        ("text/plain", "name=a", 415, form_type),
+        (form_type, "", 422, "at least one character"),
     ] {
         let request = app
             .request(Method::POST, "/names")
@@ -483,11 +512,11 @@ async fn invalid_forms_are_rejected() {
         assert!(page.contains(fragment), "{body}: {page}");
     }
 
-    let large = app
+    let oversized_request = app
         .request(Method::POST, "/names")
-        .header("content-type", form)
-        .body("x".repeat(16 * 1024 + 1));
-    assert_eq!(large.send().await.unwrap().status(), 413);
+        .header("content-type", form_type)
+        .body("x".repeat(webapp::BODY_BYTES_MAX + 1));
+    assert_eq!(oversized_request.send().await.unwrap().status(), 413);
     assert!(store.entries_with_prefix("").is_empty());
 }
 

@@ -1,4 +1,5 @@
-//! The exit codes of real runs.
+//! Runs the real binary in each case below, and compares its exit codes with the listings in
+//! tests/surface, which record what each release promises.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,9 +14,11 @@ use tokio::net::{TcpListener, TcpStream};
 use super::program::{self, Invocation};
 use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
-/// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses
-/// connections, and `{late}` that of a server whose requests time out. `{archive}` and `{standby}`
-/// belong to the node. "Cannot ask" means that a command needs a confirmation, but has no terminal.
+/// The name and command line of each case. The cases run in this order against one node.
+///
+/// `{node}`, `{archive}` and `{standby}` locate that node, its archive and its standby. `{nobody}`
+/// is an address that refuses connections, and `{late}` is a server whose requests time out.
+/// "Cannot ask" means that a command needs a confirmation, but has no terminal.
 const CASES: &[(&str, &str)] = &[
     ("put: done", "put a 1"),
     ("get: found", "get a"),
@@ -121,6 +124,7 @@ const CASES: &[(&str, &str)] = &[
     ("balancer: unknown flag", "balancer --unknown"),
     ("web: unknown flag", "web --unknown"),
     ("web: port in use", "web --listen {node} --endpoints {node}"),
+    // `--again DIR` checks the recorded run in a directory from `write_chaos_run`.
     ("chaos: all checks succeed", "chaos --again passed"),
     ("chaos: a guarantee is broken", "chaos --again broken"),
     ("chaos: the run proves too little", "chaos --again empty"),
@@ -156,14 +160,16 @@ fn write_chaos_run(dir: &Path, revisions: &[u64]) {
         history += &format!("{put}\n");
     }
 
+    // `strangers` allows revisions that were written by clients outside the history.
     let settings = r#"{"operations_min": 1, "faults": [], "strangers": true}"#;
     fs::create_dir(dir).unwrap();
     fs::write(dir.join("history.jsonl"), history).unwrap();
     fs::write(dir.join("settings.json"), settings).unwrap();
 }
 
-/// Starts a server that says of every request that it has timed out. A silent one would need a
-/// short timeout in the client, which an overloaded machine can reach before the request is sent.
+/// Starts a server that answers every request with `DEADLINE_EXCEEDED`, and returns its address.
+/// A server that never answers would need a short timeout in the client, which an overloaded
+/// machine can reach before the request is sent.
 async fn start_timeout_server() -> String {
     let listener = TcpListener::bind(free_address()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -181,12 +187,13 @@ async fn respond_with_timeouts(stream: TcpStream) -> Result<(), h2::Error> {
         .await?;
 
     // Dropping a request would reset its stream.
-    let mut requests = Vec::new();
+    let mut open_requests = Vec::new();
     while let Some((request, mut respond)) = connection.accept().await.transpose()? {
         let response = Response::builder().header("content-type", "application/grpc");
         let deadline_exceeded = response.header("grpc-status", "4");
-        respond.send_response(deadline_exceeded.body(()).unwrap(), true)?;
-        requests.push(request);
+        let end_of_stream = true;
+        respond.send_response(deadline_exceeded.body(()).unwrap(), end_of_stream)?;
+        open_requests.push(request);
     }
     Ok(())
 }
@@ -250,6 +257,8 @@ async fn exit_codes_match_the_listing() {
 
     let status = node.server.process.terminate(DEADLINE).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
+
+    // Salvage recovers everything from the stopped node, but only a part once its log is deleted.
     entries
         .insert(exit_code_entry("salvage: whole", node.client("salvage data --to whole.db")).await);
     fs::remove_dir_all(node.dir().join("data/wal")).unwrap();
@@ -261,6 +270,5 @@ async fn exit_codes_match_the_listing() {
         .await,
     );
 
-    // Compares the entries with the listings in tests/surface.
     quorate_surface::check(Kind::ExitCodes, &entries).unwrap();
 }

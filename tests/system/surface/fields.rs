@@ -1,4 +1,4 @@
-//! The fields of JSON, written as in jq: `.kvs[].key`.
+//! Collects the paths of the fields in a JSON value, written as in jq: `.kvs[].key`.
 //!
 //! `Entries` is a set of text lines, here one for each field. The tests compare it with what
 //! earlier releases offered, so that no field disappears unnoticed.
@@ -11,15 +11,17 @@ use serde_json::Value;
 /// that a benchmark has met, and the IDs of members. The leading space separates a path from its
 /// source, so these match only from the root.
 const MAP_PATHS: [&str; 3] = [" .pools[].names", " .errors", " .evidence"];
-/// No test can provoke this field, but an overloaded machine can.
+/// This field is ignored, because it appears only on an overloaded machine.
 const NONDETERMINISTIC_FIELD: &str = " .decisions[].error";
 
 /// A value in base64 that is not text, and so long that previews and histories shorten it.
 pub(super) fn long_value() -> String {
-    "////".repeat(25_000)
+    let three_0xff_bytes = "////";
+    three_0xff_bytes.repeat(25_000)
 }
 
-/// An entry for each field, at any depth. `source` says where the JSON comes from.
+/// Returns an entry `SOURCE PATH` for each field, at any depth. `source` is the route or command
+/// that produced the JSON.
 pub(super) fn collect(source: &str, json: &Value) -> Entries {
     let mut entries = Entries::new();
     collect_recursively(&mut entries, &format!("{source} "), json);
@@ -45,8 +47,8 @@ fn collect_recursively(entries: &mut Entries, path: &str, json: &Value) {
     }
 }
 
-/// The entries for the first JSON from `fetch` that has all `required` fields. These are fields
-/// that appear only after some event.
+/// Calls `fetch` until its JSON has all `required` fields, and returns the entries of that JSON.
+/// This is for fields that appear only after some event.
 pub(super) async fn wait_for_fields(
     source: &str,
     required: &[&str],

@@ -1,5 +1,5 @@
-//! What the program does under other names, and the flags of etcd that it handles before clap sees
-//! them.
+//! Checks which command the binary runs when it is started through a symlink such as `etcd`, and
+//! that it accepts the flags of etcd that are handled before clap parses the command line.
 
 use std::os::unix::fs::symlink;
 
@@ -7,7 +7,7 @@ use quorate_surface::{Entries, Kind, check};
 
 use super::program::{self, Invocation};
 
-/// The name of a link, its arguments, and what only the right command prints for them.
+/// The name of a link, its arguments, and text that only the intended command prints.
 const CASES: [(&str, &str, &str); 10] = [
     ("etcd", "--help", "--listen-peer-urls"),
     ("etcd", "--version", "etcd Version: "),
@@ -30,7 +30,7 @@ async fn symlink_behavior_matches_the_listing() {
         symlink(program::path(), &link).unwrap();
 
         if Invocation::new(&link, dir.path(), arguments)
-            .text()
+            .combined_output()
             .await
             .contains(expected)
         {
@@ -38,6 +38,6 @@ async fn symlink_behavior_matches_the_listing() {
         }
     }
 
-    // Compares the entries with the listing in tests/surface, which records what releases support.
+    // The listings in tests/surface record what each release supports.
     check(Kind::Links, &entries).unwrap();
 }

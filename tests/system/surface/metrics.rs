@@ -1,5 +1,5 @@
-//! The names, types and labels of metrics: those of releases remain, and the reference has them
-//! all.
+//! Checks that the names, types and labels of released metrics, which are listed in tests/surface,
+//! still exist, and that docs/reference/metrics.md describes every metric.
 
 use quorate_harness::eventually;
 use quorate_surface::{Entries, Kind};
@@ -7,8 +7,9 @@ use regex::Regex;
 
 use super::servers::{Node, Server};
 
-/// Metrics that a node has only after some event. They are awaited while it has a learner.
-const LEARNER_METRICS: [&str; 6] = [
+/// Metrics that appear only after a commit, a backup or traffic to a peer. The test waits for them
+/// while the learner is alive.
+const LIVE_LEARNER_METRICS: [&str; 6] = [
     "etcd_disk_backend_commit_duration_seconds histogram",
     "etcd_disk_backend_snapshot_duration_seconds histogram",
     "etcd_network_peer_received_bytes_total counter",
@@ -21,7 +22,7 @@ const DEAD_LEARNER_METRICS: [&str; 2] = [
     "etcd_network_peer_sent_failures_total counter",
     "quorate_autopilot_actions_total counter",
 ];
-/// What a balancer has once it has read the announcements.
+/// Parts of the metrics that a balancer reports once it has read the service announcements.
 const BALANCER_METRICS: [&str; 3] = [
     r#"route="/extra",backend="#,
     r#"quorate_lb_backend_info{pool="web",service="extra""#,
@@ -30,7 +31,7 @@ const BALANCER_METRICS: [&str; 3] = [
 
 /// `SERVER NAME TYPE` for each metric, and `SERVER NAME{LABEL}` for each label of its samples.
 fn parse_metrics(server: &str, page: &str) -> Entries {
-    let label = Regex::new(r#"[{,](\w+)=""#).unwrap();
+    let label_pattern = Regex::new(r#"[{,](\w+)=""#).unwrap();
     let mut entries = Entries::new();
     for line in page.lines() {
         if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
@@ -38,7 +39,7 @@ fn parse_metrics(server: &str, page: &str) -> Entries {
         } else if let Some((name, _)) = line.split_once('{')
             && !line.starts_with('#')
         {
-            let labels = label.captures_iter(line);
+            let labels = label_pattern.captures_iter(line);
             entries.extend(labels.map(|label| format!("{server} {name}{{{}}}", &label[1])));
         }
     }
@@ -47,15 +48,17 @@ fn parse_metrics(server: &str, page: &str) -> Entries {
 
 /// Checks that a server reports each metric as the reference describes it, which is generated from
 /// the sources.
-fn check_reference(page: &str) {
+fn assert_metrics_documented(page: &str) {
     let reference = include_str!("../../../docs/reference/metrics.md");
     let find_row = |name: &str| {
         let start = format!("| `{name}` |");
         reference.lines().find(|row| row.starts_with(&start))
     };
 
-    for entry in parse_metrics("", page) {
-        let (name, expected) = match entry.trim().split_once([' ', '{']).unwrap() {
+    let no_server_name = "";
+    for entry in parse_metrics(no_server_name, page) {
+        // An entry is either `NAME{LABEL}` or `NAME TYPE`.
+        let (name, expected_text) = match entry.trim().split_once([' ', '{']).unwrap() {
             // The reference does not list the label of a histogram's buckets.
             (_, "le}") => continue,
             (name, label) if label.ends_with('}') => {
@@ -70,21 +73,21 @@ fn check_reference(page: &str) {
             }
         };
 
-        // The series of a histogram have a suffix.
+        // The reference lists the series of a histogram without their suffix, such as `_sum`.
         let row = find_row(name).or_else(|| find_row(name.rsplit_once('_')?.0));
         assert!(
-            row.is_some_and(|row| row.contains(&expected)),
+            row.is_some_and(|row| row.contains(&expected_text)),
             "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/lib/refdocs/metrics.py"
         );
     }
 }
 
-/// The metrics of a server, once it has the awaited ones.
+/// Waits until a server reports all `required` metrics, and returns the entries of all its metrics.
 async fn wait_for_metrics(server: &Server, required: &[&str]) -> Entries {
     let name = &server.process.name;
     let page = eventually(&format!("the metrics of the {name}"), || async {
-        let page = server.text("/metrics").await?;
-        // Cheaper than parsing a thousand lines each time.
+        let page = server.get_text("/metrics").await?;
+        // A substring search is cheaper than parsing a thousand lines on each attempt.
         match required.iter().find(|metric| !page.contains(**metric)) {
             Some(metric) => Err(format!("{metric} is missing")),
             None => Ok(page),
@@ -92,12 +95,13 @@ async fn wait_for_metrics(server: &Server, required: &[&str]) -> Entries {
     })
     .await;
 
-    check_reference(&page);
+    assert_metrics_documented(&page);
     parse_metrics(name, &page)
 }
 
 #[tokio::test]
 async fn metrics_match_the_listing() {
+    // `--reap-after` makes the leader remove the dead learner, which counts as an autopilot action.
     let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
     let learner = node.start_learner().await;
     for command in [
@@ -112,13 +116,13 @@ async fn metrics_match_the_listing() {
         );
     }
 
-    let mut entries = wait_for_metrics(&node.server, &LEARNER_METRICS).await;
+    let mut entries = wait_for_metrics(&node.server, &LIVE_LEARNER_METRICS).await;
+    // Dropping the learner kills its process.
     drop(learner);
 
     let (web, balancer) = node.start_web_and_balancer().await;
     entries.extend(wait_for_metrics(&web, &["quorate_web_http_requests_total"]).await);
     entries.extend(wait_for_metrics(&balancer, &BALANCER_METRICS).await);
     entries.extend(wait_for_metrics(&node.server, &DEAD_LEARNER_METRICS).await);
-    // Compares the entries with the listings in tests/surface.
     quorate_surface::check(Kind::Metrics, &entries).unwrap();
 }

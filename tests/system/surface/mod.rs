@@ -1,12 +1,10 @@
-//! Observes what the real program offers, and checks it against the listings: see
+//! Compares the public interface of the real binary, such as its routes, metrics and exit codes,
+//! with the listings in tests/surface, which record the interface of each release. See
 //! tests/surface/README.md.
 //!
-//! The tables here only say what is tried. What is promised is in the listings, so removing a row
-//! fails the test as well. So does an entry that is not listed: what appears only after an event
-//! must be provoked and awaited.
-//!
-//! The *listings* are files that name the public interface of each release, such as its routes,
-//! metrics and exit codes.
+//! The tables in these modules only select what is run. A test fails if a listed entry is not
+//! observed, so removing a row from a table fails it. It also fails if an observed entry is not
+//! listed, so it must trigger and wait for any entry that appears only after some event.
 
 mod command_fields;
 mod exit_codes;

@@ -9,7 +9,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// The program of this build or, to write the listing of a release, another one.
+/// The path of the `quorate` binary of this build. `QUORATE_SURFACE_PROGRAM` overrides it, so that
+/// the public interface of a released binary can be recorded.
 pub(super) fn path() -> PathBuf {
     let override_path = std::env::var_os("QUORATE_SURFACE_PROGRAM");
     override_path.map_or(quorate_path().into(), PathBuf::from)
@@ -22,7 +23,7 @@ pub(super) struct Invocation {
 }
 
 impl Invocation {
-    /// `PROGRAM ARGS` in `dir`, without the variables of whoever runs the tests.
+    /// Prepares `PROGRAM ARGS` to run in `dir`. It inherits no environment variable except `PATH`.
     pub(super) fn new(program: &Path, dir: &Path, args: &str) -> Invocation {
         let mut command = Command::new(program);
         command.args(shlex::split(args).unwrap()).current_dir(dir);
@@ -48,7 +49,8 @@ impl Invocation {
         self
     }
 
-    /// Starts it, and closes its standard input. It is killed when the child is dropped.
+    /// Starts the program, writes the input, and closes its standard input. The process is killed
+    /// when the child is dropped.
     pub(super) async fn start(&mut self) -> Child {
         let mut child = self.command.spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
@@ -57,7 +59,7 @@ impl Invocation {
         child
     }
 
-    /// Waits until it has ended.
+    /// Runs the program to its end.
     pub(super) async fn output(mut self) -> Output {
         self.command.stderr(Stdio::piped());
         let result = timeout(DEADLINE, self.start().await.wait_with_output()).await;
@@ -65,23 +67,23 @@ impl Invocation {
         output.unwrap()
     }
 
-    /// Waits until it has ended without an error.
+    /// Runs the program to its end, and asserts that it succeeds.
     pub(super) async fn assert_success(self) {
         let output = self.output().await;
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// All that it prints, once it has ended.
-    pub(super) async fn text(self) -> String {
+    /// Runs the program to its end, and returns its standard output followed by its standard error.
+    pub(super) async fn combined_output(self) -> String {
         let Output { stdout, stderr, .. } = self.output().await;
         String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned()
     }
 
-    /// The JSON that it prints, once it has ended. If the output as a whole is not JSON, for
-    /// example because of warnings, returns the first line that is.
+    /// Runs the program to its end, and parses its output as JSON. If the output as a whole is not
+    /// JSON, for example because of warnings, returns the first line that is.
     pub(super) async fn json(self) -> Value {
         let command = format!("{:?}", self.command.as_std());
-        let text = self.text().await;
+        let text = self.combined_output().await;
         let json = serde_json::from_str(&text).ok().or_else(|| {
             text.lines()
                 .find_map(|line| serde_json::from_str(line).ok())
@@ -89,7 +91,7 @@ impl Invocation {
         json.unwrap_or_else(|| panic!("prints no JSON: {command}\n{text}"))
     }
 
-    /// Whether it writes this text to standard error. It is killed as soon as it has.
+    /// Whether the program writes `text` to standard error. Kills the process as soon as it does.
     pub(super) async fn stderr_contains(mut self, text: &str) -> bool {
         self.command.stderr(Stdio::piped());
         let mut child = self.start().await;

@@ -30,16 +30,25 @@ const HISTORY: Report = Report {
     command: "history '' --prefix --diff --limit 5",
 };
 
-/// The fields of a report, once it has the awaited ones. Keeps writing meanwhile if `should_write`.
+/// The load on the cluster while a report is polled.
+#[derive(Clone, Copy, PartialEq)]
+enum Load {
+    Idle,
+    /// A key is written before each poll.
+    Writes,
+}
+
+/// Polls the route and the command of a report until each has the `required` fields, and returns
+/// all their fields.
 async fn collect_report_fields(
     node: &Node,
     report: Report,
     required: &[&str],
-    should_write: bool,
+    load: Load,
 ) -> Entries {
     let Report { route, command } = report;
     let maybe_write = async || {
-        if should_write {
+        if load == Load::Writes {
             node.put("busy/key", "value").await;
         }
     };
@@ -47,12 +56,12 @@ async fn collect_report_fields(
     let path = route.split('?').next().unwrap();
     let mut entries = fields::wait_for_fields(&format!("GET {path}"), required, async || {
         maybe_write().await;
-        node.server.json(route).await
+        node.server.get_json(route).await
     })
     .await;
 
-    let name = command.split(" '").next().unwrap();
-    let command_entries = fields::wait_for_fields(name, required, async || {
+    let command_name = command.split(" '").next().unwrap();
+    let command_entries = fields::wait_for_fields(command_name, required, async || {
         maybe_write().await;
         Ok(node.client(&format!("{command} -w json")).json().await)
     })
@@ -72,7 +81,7 @@ async fn unhealthy_cluster_fields() -> Entries {
     // The learner stays a member for the whole test, and the command `false` makes backups fail.
     let flags = "--reap-after 1h --backup-dir {dir} --backup-interval 4s --backup-command false";
     let node = start_with_dead_learner(flags).await;
-    // A node measures only while somebody watches.
+    // A node measures its load only while a client is subscribed to the cluster events.
     let _event_stream = node
         .server
         .http
@@ -81,34 +90,35 @@ async fn unhealthy_cluster_fields() -> Entries {
         .await
         .unwrap();
 
-    let persistent_fields = [
+    let failure_fields = [
         ".members[].node.backup_failure",
         ".problems[].unreachable",
         ".timeline[].member",
     ];
-    let mut entries = collect_report_fields(&node, STATUS, &persistent_fields, false).await;
+    let mut entries = collect_report_fields(&node, STATUS, &failure_fields, Load::Idle).await;
     entries.extend(
         collect_report_fields(
             &node,
             STATUS,
             &[".busiest[].prefix", ".members[].load.writes_per_s"],
-            true,
+            Load::Writes,
         )
         .await,
     );
 
     node.raise_alarm().await;
-    entries.extend(collect_report_fields(&node, STATUS, &[".alarms[].kind"], false).await);
+    entries.extend(collect_report_fields(&node, STATUS, &[".alarms[].kind"], Load::Idle).await);
 
-    // The finding about the alarm names a prefix once the keys have been scanned. Only the route
-    // has a separate field for that.
+    // Once the node has scanned the keys, the problem that reports the alarm names a key prefix.
+    // Only the route, not the command, has a separate field for such detailed problems.
     let detailed_fields = [".detailed_problems[].unreachable"];
-    let fetch_status = async || node.server.json(STATUS.route).await;
+    let fetch_status = async || node.server.get_json(STATUS.route).await;
     let source = format!("GET {}", STATUS.route);
     entries.extend(fields::wait_for_fields(&source, &detailed_fields, fetch_status).await);
 
-    entries
-        .extend(collect_report_fields(&node, AUTOPILOT, &[".members[].next.in_ms"], false).await);
+    entries.extend(
+        collect_report_fields(&node, AUTOPILOT, &[".members[].next.in_ms"], Load::Idle).await,
+    );
     entries
 }
 
@@ -117,7 +127,7 @@ async fn autopilot_fields(flags: &str, required: &str) -> Entries {
         &start_with_dead_learner(flags).await,
         AUTOPILOT,
         &[required],
-        false,
+        Load::Idle,
     )
     .await
 }
@@ -128,7 +138,7 @@ async fn archive_and_standby_fields() -> Entries {
         &primary,
         STATUS,
         &[".archive.timelines[].ranges[].first"],
-        false,
+        Load::Idle,
     )
     .await;
     entries.extend(
@@ -136,17 +146,19 @@ async fn archive_and_standby_fields() -> Entries {
             &primary.start_standby().await,
             STATUS,
             &[".standby.state"],
-            false,
+            Load::Idle,
         )
         .await,
     );
     entries
 }
 
-/// A history of six revisions, one more than a page, with every kind of author.
+/// Writes six revisions, one more than the limit in [`HISTORY`], and returns the fields of their
+/// history. The revisions cover each kind of author: a proxied client, an expired lease and a user.
 async fn history_fields() -> Entries {
     let node = Node::start("--bcrypt-cost 4").await;
     for _ in 0..3 {
+        // The key is the byte 0xff, which is not UTF-8.
         let put = json!({"key": "/w==", "value": fields::long_value()});
         let post = node
             .server
@@ -169,20 +181,24 @@ async fn history_fields() -> Entries {
         node.client(command).assert_success().await;
     }
 
-    collect_report_fields(&node, HISTORY, &[".revisions[].author.lease"], false).await
+    collect_report_fields(&node, HISTORY, &[".revisions[].author.lease"], Load::Idle).await
 }
 
 #[tokio::test]
 async fn report_fields_match_the_listing() {
-    // Together, because they mostly wait until the learner counts as dead. With `--reap-after 0`,
-    // it is never removed.
-    let (mut entries, kept, removed, replication, history) = tokio::join!(
+    // The scenarios run concurrently, because they mostly wait until their learner counts as dead.
+    // With `--reap-after 0`, the learner is never removed.
+    let (mut entries, learner_kept, learner_removed, replication, history) = tokio::join!(
         Box::pin(unhealthy_cluster_fields()),
         Box::pin(autopilot_fields("--reap-after 0", ".members[].next.why")),
         Box::pin(autopilot_fields("--reap-after 5s", ".decisions[].action")),
         Box::pin(archive_and_standby_fields()),
         Box::pin(history_fields()),
     );
-    entries.extend([kept, removed, replication, history].into_iter().flatten());
+    entries.extend(
+        [learner_kept, learner_removed, replication, history]
+            .into_iter()
+            .flatten(),
+    );
     quorate_surface::check(Kind::ReportFields, &entries).unwrap();
 }

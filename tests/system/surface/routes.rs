@@ -1,7 +1,7 @@
 //! HTTP routes with the status of their responses, and the fields of these responses.
 //!
-//! Both are collected from running servers as `Entries`, one line of text each. `check` compares
-//! them with the listings in tests/surface, so that nothing that a release has offered disappears.
+//! Both are collected from running servers as `Entries`, one line of text each, and compared with
+//! the listings in tests/surface, so that nothing that a release has offered disappears.
 
 use quorate_harness::eventually;
 use quorate_surface::{Entries, Kind, check};
@@ -11,9 +11,9 @@ use serde_json::Value;
 use super::servers::{Node, Server};
 use super::{fields, rpc};
 
-/// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this
-/// field of an earlier response, `{long}` for a long value, and headers can follow in further
-/// lines.
+/// Requests in the form `METHOD TARGET BODY`, with headers on further lines. They are sent in
+/// order. In a target, `{name}` stands for the field `name` of the latest response that had one. In
+/// a body, `{long}` stands for a long binary value.
 type Requests = &'static [&'static str];
 
 pub(super) const REST: Requests = &[
@@ -45,7 +45,7 @@ pub(super) const REST: Requests = &[
     "POST /v1/revert?prefix=&to=3&dry_run",
     r#"POST /v1/import?prune {"prefix": "c/", "keys": [{"key": "c/d", "value": {"base64": "/w=="}}]}"#,
     "GET /v1/history?key=a&values&keys=1&consistency=serializable",
-    // With a proxy, an author has both addresses.
+    // The history then reports both the client's and the proxy's address for the author.
     "PUT /v1/kv/b/c 3\nX-Forwarded-For: 192.0.2.1",
     "GET /v1/history?prefix=&since=1h&until=0s&limit=1",
     "GET /v1/history?prefix=&exclude=c/&limit=1",
@@ -75,8 +75,8 @@ pub(super) const REST: Requests = &[
     "DELETE /v1/quotas?prefix=q/",
     r#"POST /v1/leases/prune {"idle_ms": 0, "with_keys": true, "granted_by": "nobody"}"#,
 ];
-/// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some
-/// responses.
+/// Requests to etcd's JSON gateway, which collect the fields of some responses. The `rpc` module
+/// checks which of the gateway's paths exist.
 pub(super) const GATEWAY: Requests = &[
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7, "prev_kv": true}"#,
@@ -175,7 +175,7 @@ pub(super) const WEB: Requests = &[
 struct RouteCollector {
     routes: Entries,
     fields: Entries,
-    /// The fields of earlier responses that are texts or numbers.
+    /// `("{name}", value)` for each top-level string or number in earlier responses, oldest first.
     placeholders: Vec<(String, String)>,
 }
 
@@ -201,15 +201,15 @@ impl RouteCollector {
                 .insert(format!("{name} {method} {target} -> {status}"));
 
             let path = target.split('?').next().unwrap_or_default();
-            // How a document is worded is not promised.
+            // The fields of the OpenAPI document itself are not part of the public interface.
             if path == "/openapi.json" {
                 continue;
             }
 
             let source = format!("{name} {method} {path} -> {status}");
             let json = read_json_body(response).await;
-            // The fields of the cluster report depend on the cluster's state. `reports` waits for
-            // each of them.
+            // The fields of the cluster report depend on the cluster's state, so the `reports`
+            // module collects them instead.
             if path != "/v1/cluster" {
                 self.fields.extend(fields::collect(&source, &json));
             }
@@ -230,7 +230,7 @@ impl RouteCollector {
 
     /// The fields in the events of a watch, up to the first deletion in [`REST`].
     async fn collect_watch_fields(&mut self, server: &Server) {
-        let mut response = send(server, "GET", "/v1/kv/?prefix=&watch&prev&rev=1", "", "").await;
+        let mut response = get(server, "/v1/kv/?prefix=&watch&prev&rev=1").await;
         let mut received = Vec::new();
         loop {
             received.extend(
@@ -263,14 +263,19 @@ impl RouteCollector {
         })
     }
 
-    /// For a route whose response is complete only after some time.
+    /// Polls `path` until its response has the `required` fields, and records the route and fields.
     async fn poll_until_complete(&mut self, server: &Server, path: &str, required: &[&str]) {
         let route = format!("{} GET {path} -> 200", server.process.name);
         self.fields.extend(
-            fields::wait_for_fields(&route, required, async || server.json(path).await).await,
+            fields::wait_for_fields(&route, required, async || server.get_json(path).await).await,
         );
         self.routes.insert(route);
     }
+}
+
+async fn get(server: &Server, target: &str) -> Response {
+    let (headers, body) = ("", "");
+    send(server, "GET", target, headers, body).await
 }
 
 /// Sends a request. `headers` has one `Name: value` per line. A GET is repeated while the server
@@ -304,8 +309,8 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
     .await
 }
 
-/// Null if the response is something else. Its body is not read then, because it may be a stream
-/// without end.
+/// Returns `Null` without reading the body if the response is not JSON, because the body may be an
+/// endless stream.
 async fn read_json_body(response: Response) -> Value {
     let content_type = response.headers().get(header::CONTENT_TYPE);
     if content_type
@@ -330,14 +335,14 @@ async fn routes_and_their_fields_match_the_listing() {
         .await;
     collector.collect_watch_fields(&node.server).await;
 
-    // The usage lists holders of watches only while one is open.
-    let _watch = send(&node.server, "GET", "/v1/kv/a?watch", "", "").await;
+    // The usage report has `watch_holders` only while a watch is open.
+    let _watch = get(&node.server, "/v1/kv/a?watch").await;
 
     // A node counts requests only while its usage is being polled, so each poll needs a new
     // request.
     let fetch_usage = async || {
-        send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
-        node.server.json("/v1/cluster/usage").await
+        get(&node.server, "/v1/kv/b/c").await;
+        node.server.get_json("/v1/cluster/usage").await
     };
     let route = format!("{} GET /v1/cluster/usage -> 200", node.server.process.name);
     let required = [

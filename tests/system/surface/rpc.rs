@@ -1,7 +1,7 @@
 //! The gRPC methods that a node serves, directly and through the JSON gateway.
 //!
-//! The requests cannot be decoded. So they change nothing, and only a method that exists complains
-//! about them.
+//! Each method is probed with a request that cannot be decoded, and therefore changes nothing. An
+//! existing method rejects it as invalid, while a missing one is reported as unimplemented.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
@@ -15,7 +15,7 @@ const HEALTH_METHODS: [&str; 2] = [
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",
 ];
-/// A frame of gRPC with one byte, which is no message.
+/// An uncompressed gRPC frame of length 1, whose payload is not a valid protobuf message.
 const INVALID_FRAME: &[u8] = &[0, 0, 0, 0, 1, 0xff];
 const STATUS_UNIMPLEMENTED: &str = "12";
 

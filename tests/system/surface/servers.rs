@@ -1,5 +1,5 @@
-//! The servers that are observed. Every cluster has a single voter, so that no election can change
-//! what is seen.
+//! Starts the servers whose public interface is checked. Every cluster has a single voter, so that
+//! no election can change the responses.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ impl Server {
             address,
         };
 
-        // A standby always fails that check.
+        // A standby never passes the readiness check `standby`.
         let url = server.url("/readyz?exclude=standby");
         eventually(&url, || {
             // Panics if the process has exited.
@@ -52,13 +52,13 @@ impl Server {
         format!("http://{}{target}", self.address)
     }
 
-    pub(super) async fn text(&self, target: &str) -> Result<String, String> {
+    pub(super) async fn get_text(&self, target: &str) -> Result<String, String> {
         let response = require_success(self.http.get(self.url(target)).send().await)?;
         response.text().await.map_err(|error| error.to_string())
     }
 
-    pub(super) async fn json(&self, target: &str) -> Result<Value, String> {
-        serde_json::from_str(&self.text(target).await?).map_err(|error| error.to_string())
+    pub(super) async fn get_json(&self, target: &str) -> Result<Value, String> {
+        serde_json::from_str(&self.get_text(target).await?).map_err(|error| error.to_string())
     }
 }
 
@@ -79,14 +79,14 @@ impl Node {
     /// Starts a node. In the flags, `{dir}` stands for its folder.
     pub(super) async fn start(flags: &str) -> Node {
         let dir = tempfile::tempdir().unwrap();
-        let client = free_address();
+        let client_address = free_address();
         let peer_address = free_address();
         let args = format!(
-            "node --data-dir {{dir}}/data --listen-client-urls http://{client} --listen-peer-urls http://{peer_address} \
+            "node --data-dir {{dir}}/data --listen-client-urls http://{client_address} --listen-peer-urls http://{peer_address} \
              --min-voters 1 --max-voters 1 --request-timeout 60000 {flags}"
         );
         let args = args.replace("{dir}", dir.path().to_str().unwrap());
-        let server = Server::start(dir.path(), client, &args).await;
+        let server = Server::start(dir.path(), client_address, &args).await;
         Node {
             server,
             peer_address,
@@ -98,12 +98,12 @@ impl Node {
         self.dir.path()
     }
 
-    /// A command of the client, for this node.
+    /// Prepares `quorate ARGS` to run in this node's folder, with this node as its endpoint.
     pub(super) fn client(&self, args: &str) -> Invocation {
         self.client_with_program(&program::path(), args)
     }
 
-    /// A client command for this node that runs `program`, such as a link to the binary.
+    /// Like [`Self::client`], but runs `program`, such as a link to the binary.
     pub(super) fn client_with_program(&self, program: &Path, args: &str) -> Invocation {
         Invocation::new(program, self.dir(), args)
             .env("ETCDCTL_ENDPOINTS", &self.server.address)
@@ -157,7 +157,7 @@ impl Node {
     /// Waits until a field of the report about the cluster meets a condition.
     async fn wait_for_report(&self, field: &str, condition: impl Fn(&Value) -> bool) {
         eventually(field, || async {
-            let report = &self.server.json("/v1/cluster").await?[field];
+            let report = &self.server.get_json("/v1/cluster").await?[field];
             if condition(report) {
                 Ok(())
             } else {
@@ -167,23 +167,30 @@ impl Node {
         .await;
     }
 
-    /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with
-    /// a path. The address of the balancer is that of its statistics.
+    /// Starts a web app and a balancer, and returns them in this order. The balancer routes to the
+    /// app both as its web app and as the service `extra`. The balancer's `address` is that of its
+    /// statistics page.
     pub(super) async fn start_web_and_balancer(&self) -> (Server, Server) {
-        let [web, kv, http, stats] = [(); 4].map(|()| free_address());
+        let [web_address, kv_address, http_address, stats_address] =
+            [(); 4].map(|()| free_address());
         let node = &self.server.address;
         let service =
-            json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
+            json!({"address": format!("http://{web_address}"), "host": "any", "path": ["/extra"]});
         self.put("services/extra/1", &service.to_string()).await;
+        // An invalid announcement makes the balancer report its fields and metrics for rejections.
         self.put("services/extra/rejected", "invalid").await;
 
-        let web_args =
-            format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
-        let balancer_args = format!(
-            "balancer --seed {node} --web-seed {web} --web-routes --check-timeout 60s \
-             --listen-client {kv} --listen-http {http} --listen-stats {stats}"
+        let web_args = format!(
+            "web --listen {web_address} --endpoints {node} --console http://{node}/console/"
         );
-        let web = Server::start(self.dir(), web, &web_args).await;
-        (web, Server::start(self.dir(), stats, &balancer_args).await)
+        let balancer_args = format!(
+            "balancer --seed {node} --web-seed {web_address} --web-routes --check-timeout 60s \
+             --listen-client {kv_address} --listen-http {http_address} --listen-stats {stats_address}"
+        );
+        let web = Server::start(self.dir(), web_address, &web_args).await;
+        (
+            web,
+            Server::start(self.dir(), stats_address, &balancer_args).await,
+        )
     }
 }

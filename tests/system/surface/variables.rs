@@ -1,7 +1,7 @@
-//! Environment variables that are not those of a flag. Each is seen by its effect.
+//! Detects the environment variables that do not belong to a flag, each by its effect.
 //!
-//! Each effect becomes a line in `Entries`, which `check` compares with the checked-in listing of
-//! what releases support. `Node::client` prepares any `quorate` command, including a server.
+//! Each effect becomes a line in `Entries`, which is compared with the checked-in listing of what
+//! releases support. `Node::client` prepares any `quorate` command, including a server.
 
 use std::fs;
 
@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use super::servers::{Node, free_address};
 
-/// A script that writes its environment to the file `$1`, all at once.
-const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
+/// A script that writes its environment to the file `$1` atomically.
+const DUMP_ENVIRONMENT_SCRIPT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
 
-/// Settings of traces, after `OTEL_`.
+/// OpenTelemetry's tracing variables, without the prefix `OTEL_`.
 const TRACE_SETTINGS: [&str; 13] = [
     "ATTRIBUTE_COUNT_LIMIT",
     "ATTRIBUTE_VALUE_LENGTH_LIMIT",
@@ -31,7 +31,8 @@ const TRACE_SETTINGS: [&str; 13] = [
     "TRACES_SAMPLER",
     "TRACES_SAMPLER_ARG",
 ];
-/// Settings of their exporter, after `OTEL_EXPORTER_OTLP_` or `OTEL_EXPORTER_OTLP_TRACES_`.
+/// The exporter's variables, without the prefix `OTEL_EXPORTER_OTLP_` or
+/// `OTEL_EXPORTER_OTLP_TRACES_`.
 const EXPORTER_SETTINGS: [&str; 8] = [
     "CERTIFICATE",
     "CLIENT_CERTIFICATE",
@@ -45,7 +46,7 @@ const EXPORTER_SETTINGS: [&str; 8] = [
 
 /// The variables that are set for the commands of `lock`, `watch` and `--backup-command`.
 async fn child_process_variables(node: &Node) -> Entries {
-    fs::write(node.dir().join("script"), WRITE_ENVIRONMENT).unwrap();
+    fs::write(node.dir().join("script"), DUMP_ENVIRONMENT_SCRIPT).unwrap();
     node.put("a", "1").await;
     let _lock = node.client("lock name -- sh script lock").start().await;
     let _watch = node
@@ -64,8 +65,8 @@ async fn child_process_variables(node: &Node) -> Entries {
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
         for name in names {
-            // A variable for a command has that command in its name, as in `_LOCK`. All others, and
-            // those that the test itself has, are inherited.
+            // The variables that Quorate sets have the command in their names, as in `_LOCK`. Skip
+            // all other variables, and those that are inherited from the test.
             if name.contains(&format!("_{}", command.to_uppercase()))
                 && std::env::var_os(name).is_none()
             {
@@ -76,32 +77,36 @@ async fn child_process_variables(node: &Node) -> Entries {
     entries
 }
 
-/// Servers log where they send traces. They end afterwards, because their port is in use.
+/// The variables that appear in the log line that says where a server sends traces. Each server is
+/// given an occupied port, so that it exits after logging that line.
 async fn trace_endpoint_variables(node: &Node) -> Entries {
-    let occupied = &node.server.address;
-    let free = free_address();
+    let occupied_address = &node.server.address;
+    let unused_address = free_address();
 
     let mut entries = Entries::new();
     for (server, flags) in [
         (
             "node",
             format!(
-                "--data-dir other --listen-client-urls http://{occupied} --listen-peer-urls http://{free}"
+                "--data-dir other --listen-client-urls http://{occupied_address} --listen-peer-urls http://{unused_address}"
             ),
         ),
         (
             "balancer",
             format!(
-                "--seed {occupied} --listen-client {occupied} --listen-http {occupied} --listen-stats {occupied}"
+                "--seed {occupied_address} --listen-client {occupied_address} --listen-http {occupied_address} --listen-stats {occupied_address}"
             ),
         ),
-        ("web", format!("--endpoints {occupied} --listen {occupied}")),
+        (
+            "web",
+            format!("--endpoints {occupied_address} --listen {occupied_address}"),
+        ),
     ] {
         for endpoint in [
             "OTEL_EXPORTER_OTLP_ENDPOINT",
             "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
         ] {
-            let url = format!("http://{free}/collector");
+            let url = format!("http://{unused_address}/collector");
             let variables = [(endpoint, url.as_str()), ("OTEL_SERVICE_NAME", "observed")];
             let invocation = node.client(&format!("{server} {flags}"));
             let invocation = variables
@@ -110,7 +115,7 @@ async fn trace_endpoint_variables(node: &Node) -> Entries {
                     invocation.env(name, value)
                 });
 
-            let log = invocation.text().await;
+            let log = invocation.combined_output().await;
             let logged = variables.iter().filter(|(_, value)| log.contains(value));
             entries.extend(logged.map(|(name, _)| format!("{name} is read by {server}")));
         }
@@ -118,9 +123,10 @@ async fn trace_endpoint_variables(node: &Node) -> Entries {
     entries
 }
 
-/// A server complains of an invalid setting of traces. All servers read them with the same code.
+/// The tracing variables for which a server reports an invalid value. Only the web app is tested,
+/// because all servers read them with the same code.
 async fn trace_setting_variables(node: &Node) -> Entries {
-    let occupied = &node.server.address;
+    let occupied_address = &node.server.address;
     let mut settings = Vec::from(TRACE_SETTINGS.map(|setting| ("OTEL_", setting)));
     for prefix in ["OTEL_EXPORTER_OTLP_", "OTEL_EXPORTER_OTLP_TRACES_"] {
         settings.extend(EXPORTER_SETTINGS.map(|setting| (prefix, setting)));
@@ -131,15 +137,17 @@ async fn trace_setting_variables(node: &Node) -> Entries {
         let name = format!("{prefix}{setting}");
         // `OTEL_TRACES_SAMPLER_ARG` is read only for a sampler that takes a ratio.
         let invocation = node
-            .client(&format!("web --endpoints {occupied} --listen {occupied}"))
+            .client(&format!(
+                "web --endpoints {occupied_address} --listen {occupied_address}"
+            ))
             .env(
                 "OTEL_EXPORTER_OTLP_ENDPOINT",
-                &format!("https://{occupied}"),
+                &format!("https://{occupied_address}"),
             )
             .env("OTEL_TRACES_SAMPLER", "traceidratio");
         if invocation
             .env(&name, "invalid")
-            .text()
+            .combined_output()
             .await
             .contains(setting)
         {
@@ -149,9 +157,10 @@ async fn trace_setting_variables(node: &Node) -> Entries {
     entries
 }
 
-/// Other variables that are seen by the complaint about an invalid value.
+/// Other variables that are detected by the error message that an invalid value causes.
 async fn validated_variables(node: &Node) -> Entries {
     const INVALID: &str = "an-invalid-value";
+    // The header of an age file makes `snapshot status` look for the key in `QUORATE_IDENTITY`.
     fs::write(
         node.dir().join("encrypted"),
         "age-encryption.org/v1\n-> X25519 recipient\n",
@@ -200,14 +209,14 @@ async fn supervisor_variables(node: &Node) -> Entries {
 
     let path = node.dir().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    let mut notifying = node_command("notifying")
+    let mut notifying_node = node_command("notifying")
         .env("NOTIFY_SOCKET", path.to_str().unwrap())
         .start()
         .await;
     if timeout(DEADLINE, socket.recv(&mut [0; 256])).await.is_ok() {
         entries.insert("NOTIFY_SOCKET is read by node".to_owned());
     }
-    notifying.kill().await.unwrap();
+    notifying_node.kill().await.unwrap();
 
     // With this variable, a node stops when its standard input is closed, which `start` does.
     let mut orphan = node_command("orphan")
@@ -229,13 +238,14 @@ async fn worker_thread_variables(node: &Node) -> Entries {
     const THREADS: usize = 200;
     let mut entries = Entries::new();
     for server in ["node", "balancer"] {
-        let [client, second, third] = [(); 3].map(|()| free_address());
+        let [client_address, peer_or_http_address, stats_address] =
+            [(); 3].map(|()| free_address());
         let flags = match server {
             "node" => format!(
-                "--data-dir threads --listen-client-urls http://{client} --listen-peer-urls http://{second}"
+                "--data-dir threads --listen-client-urls http://{client_address} --listen-peer-urls http://{peer_or_http_address}"
             ),
             _ => format!(
-                "--seed {} --listen-client {client} --listen-http {second} --listen-stats {third}",
+                "--seed {} --listen-client {client_address} --listen-http {peer_or_http_address} --listen-stats {stats_address}",
                 node.server.address
             ),
         };
@@ -246,7 +256,7 @@ async fn worker_thread_variables(node: &Node) -> Entries {
             .start()
             .await;
         eventually(server, || async {
-            TcpStream::connect(&client)
+            TcpStream::connect(&client_address)
                 .await
                 .map_err(|error| error.to_string())
         })
@@ -263,9 +273,9 @@ async fn worker_thread_variables(node: &Node) -> Entries {
 
 #[tokio::test]
 async fn other_variables_match_the_listing() {
-    let backups =
+    let backup_flags =
         "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
-    let node = Node::start(backups).await;
+    let node = Node::start(backup_flags).await;
 
     let mut entries = child_process_variables(&node).await;
     entries.extend(trace_endpoint_variables(&node).await);
@@ -274,7 +284,11 @@ async fn other_variables_match_the_listing() {
     entries.extend(supervisor_variables(&node).await);
     entries.extend(worker_thread_variables(&node).await);
 
-    let log = node.client("get a").env("RUST_LOG", "debug").text().await;
+    let log = node
+        .client("get a")
+        .env("RUST_LOG", "debug")
+        .combined_output()
+        .await;
     if log.contains("DEBUG") {
         entries.insert("RUST_LOG is read by get".to_owned());
     }

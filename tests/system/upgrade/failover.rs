@@ -1,4 +1,5 @@
-//! The clusters east and west before and after a failover by an earlier build, and their archive.
+//! Runs this build on the data of two clusters, east and west, which an earlier build has left
+//! before and after a failover, and on their archive.
 //!
 //! `unpack_for_each_build` extracts the data directories that each earlier build has left as a
 //! fixture, and `read_json_lines` reads the responses that it gave.
@@ -17,10 +18,10 @@ use serde_json::{Value, json};
 
 use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls};
 
-/// The beginning of the peer addresses in the fixtures.
+/// The first three octets of the peer addresses in the fixtures.
 const NETWORK: &str = "127.77.3";
-/// The index of the only node of each cluster.
-const NODE: usize = 0;
+/// Each cluster has a single node, with this index.
+const ONLY_NODE: usize = 0;
 const ALL_NODES: Range<usize> = 0..1;
 
 fn prepare_cluster(name: &str, dir: &Path, peer_url: &str) -> UpgradedCluster {
@@ -33,13 +34,13 @@ fn prepare_cluster(name: &str, dir: &Path, peer_url: &str) -> UpgradedCluster {
 }
 
 fn configure_standby(standby: &mut UpgradedCluster, primary: &UpgradedCluster) {
-    standby.cluster.nodes[0].add_flags(["--standby-of", &primary.cluster.endpoints()]);
+    standby.cluster.nodes[ONLY_NODE].add_flags(["--standby-of", &primary.cluster.endpoints()]);
 }
 
 /// Waits until `quorate status` has these fields.
 async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
     eventually(&format!("the status {fields}"), || async {
-        let status = nodes.run_on(NODE, &["status", "-w", "json"])?;
+        let status = nodes.run_on(ONLY_NODE, &["status", "-w", "json"])?;
         match difference(&fields, &serde_json::from_str(&status).unwrap()) {
             Some(mismatch) => Err(mismatch),
             None => Ok(()),
@@ -49,14 +50,14 @@ async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
 }
 
 /// Starts a cluster that must accept no writes, and checks that it has its keys.
-async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
+async fn start_read_only(nodes: &mut UpgradedCluster, standby_state: &str) {
     nodes.is_standby = true;
     nodes.start(ALL_NODES).await;
-    wait_for_status(nodes, json!({"standby": {"state": state}})).await;
+    wait_for_status(nodes, json!({"standby": {"state": standby_state}})).await;
 
-    nodes.assert_rejects_clients(NODE);
+    nodes.assert_rejects_clients(ONLY_NODE);
     nodes.assert_recorded_responses(
-        NODE,
+        ONLY_NODE,
         &read_json_lines(&nodes.cluster.dir().join("answers.jsonl")),
         &["get"],
     );
@@ -65,7 +66,8 @@ async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
 /// Waits until the standby has caught up, and promotes it. It must then give the recorded answers
 /// of the primary.
 async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, responses: &[Value]) {
-    primary.assert_recorded_responses(NODE, responses, &DATA_AND_HISTORY_COMMANDS);
+    primary.assert_recorded_responses(ONLY_NODE, responses, &DATA_AND_HISTORY_COMMANDS);
+    // The header of a recorded response has the primary's latest revision.
     let revision = &responses[0]["answer"]["header"]["revision"];
     wait_for_status(
         standby,
@@ -73,12 +75,12 @@ async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, respons
     )
     .await;
 
-    standby.run_on(NODE, &["standby", "promote"]).unwrap();
-    standby.assert_recorded_responses(NODE, responses, &DATA_AND_HISTORY_COMMANDS);
+    standby.run_on(ONLY_NODE, &["standby", "promote"]).unwrap();
+    standby.assert_recorded_responses(ONLY_NODE, responses, &DATA_AND_HISTORY_COMMANDS);
     standby
-        .run_on(NODE, &["put", "greeting", "promoted"])
+        .run_on(ONLY_NODE, &["put", "greeting", "promoted"])
         .unwrap();
-    primary.assert_rejects_clients(NODE);
+    primary.assert_rejects_clients(ONLY_NODE);
 }
 
 /// Unpacks each fixture twice. The second time, a node has lost its store, and rebuilds it from its
@@ -117,9 +119,10 @@ async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
         let mut east = prepare_cluster("east", dir.path(), &peer_urls[0]);
         let mut west = prepare_cluster("west", dir.path(), &peer_urls[1]);
 
-        // While west is down, only its own data tell east that it has handed over.
+        // While west is down, east can learn only from its own data that it is fenced.
         start_read_only(&mut east, "fenced").await;
 
+        // Fail back: east restarts as a standby of west, and is promoted.
         east.cluster.kill_all();
         configure_standby(&mut east, &west);
         configure_standby(&mut west, &east);
@@ -134,23 +137,23 @@ async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
     }
 }
 
-/// Starts a new cluster from the end of a timeline. `identity` is the `--identity` flag with the
-/// key that decrypts the archive.
-async fn restore_timeline(url: &str, identity: &str, timeline: &str) -> UpgradedCluster {
+/// Starts a new cluster from the end of a timeline. `identity_flag` names the key that decrypts the
+/// archive.
+async fn restore_timeline(url: &str, identity_flag: &str, timeline: &str) -> UpgradedCluster {
     let mut nodes = UpgradedCluster::prepare(Launcher::new(1));
     let data_dir = nodes.cluster.members[0].data_dir.to_str().unwrap();
     let restore = [
         "snapshot",
         "restore",
         url,
-        identity,
+        identity_flag,
         "--timeline",
         timeline,
         "--data-dir",
         data_dir,
     ];
 
-    nodes.run_on(NODE, &restore).unwrap();
+    nodes.run_on(ONLY_NODE, &restore).unwrap();
     nodes.start(ALL_NODES).await;
     nodes
 }
@@ -161,12 +164,12 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
     for dir in unpack_for_each_build("archive") {
         let dir = dir.path();
         let url = format!("file://{}", dir.join("archive").display());
-        let identity = format!("--identity={}", dir.join("archive.key").display());
-        for (timeline, responses) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
-            let nodes = restore_timeline(&url, &identity, timeline).await;
+        let identity_flag = format!("--identity={}", dir.join("archive.key").display());
+        for (timeline, responses_file) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
+            let nodes = restore_timeline(&url, &identity_flag, timeline).await;
             nodes.assert_recorded_responses(
-                NODE,
-                &read_json_lines(&dir.join(responses)),
+                ONLY_NODE,
+                &read_json_lines(&dir.join(responses_file)),
                 &DATA_AND_HISTORY_COMMANDS,
             );
         }
@@ -174,47 +177,56 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         // This build starts on the earlier build's data of `west`, and continues its timeline
         // without a gap.
         let mut west = prepare_cluster("west", dir, &peer_urls[1]);
-        let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
-        west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
+        let public_key = fs::read_to_string(dir.join("archive.pub")).unwrap();
+        west.cluster.nodes[ONLY_NODE].add_flags([
+            "--archive",
+            &url,
+            "--encrypt-to",
+            public_key.trim(),
+        ]);
         west.start(ALL_NODES).await;
 
         let revision =
-            west.run_json(NODE, &["put", "greeting", "continued"])["header"]["revision"].take();
+            west.run_json(ONLY_NODE, &["put", "greeting", "continued"])["header"]["revision"]
+                .take();
         wait_for_status(
             &west,
             json!({"archive": {"timeline": 2, "revision": revision, "gap": null}}),
         )
         .await;
 
+        // The archive can be verified, but only with the key.
         west.run_on(
-            NODE,
+            ONLY_NODE,
             &[
                 "archive",
                 "verify",
                 &url,
-                &identity,
+                &identity_flag,
                 "--all",
                 "--against-cluster",
             ],
         )
         .unwrap();
-        let error = west.run_on(NODE, &["archive", "verify", &url]).unwrap_err();
+        let error = west
+            .run_on(ONLY_NODE, &["archive", "verify", &url])
+            .unwrap_err();
         assert!(error.contains("encrypted"), "{error}");
 
         // A restore of the continued timeline has the writes of both builds.
         let history = ["history", "", "--prefix"];
-        let nodes = restore_timeline(&url, &identity, "2").await;
+        let nodes = restore_timeline(&url, &identity_flag, "2").await;
         assert_eq!(
             difference(
-                &west.run_json(NODE, &history),
-                &nodes.run_json(NODE, &history)
+                &west.run_json(ONLY_NODE, &history),
+                &nodes.run_json(ONLY_NODE, &history)
             ),
             None
         );
     }
 }
 
-/// The lineage ID of each timeline in the output of `quorate archive list`.
+/// The lineage ID of each timeline, which `quorate archive list` prints in the field `history`.
 fn lineage_ids(listing: &Value) -> Vec<Value> {
     let timelines = listing["timelines"].as_array().unwrap();
     timelines
@@ -236,14 +248,20 @@ async fn a_cluster_of_an_earlier_build_keeps_its_lineage_id() {
         fs::create_dir(dir.join("archive")).unwrap();
         let url = format!("file://{}", dir.join("archive").display());
         let mut west = prepare_cluster("west", dir, &peer_urls[1]);
-        let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
-        west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
+        let public_key = fs::read_to_string(dir.join("archive.pub")).unwrap();
+        west.cluster.nodes[ONLY_NODE].add_flags([
+            "--archive",
+            &url,
+            "--encrypt-to",
+            public_key.trim(),
+        ]);
         west.start(ALL_NODES).await;
 
         let revision =
-            west.run_json(NODE, &["put", "greeting", "continued"])["header"]["revision"].take();
+            west.run_json(ONLY_NODE, &["put", "greeting", "continued"])["header"]["revision"]
+                .take();
         wait_for_status(&west, json!({"archive": {"revision": revision}})).await;
-        let listing = west.run_json(NODE, &["archive", "list", &url]);
+        let listing = west.run_json(ONLY_NODE, &["archive", "list", &url]);
         assert_eq!(lineage_ids(&listing), std::slice::from_ref(expected_id));
     }
 }

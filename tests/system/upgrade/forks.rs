@@ -1,5 +1,5 @@
-//! The records with which an earlier build has detected forked histories and rolled-back disks, and
-//! has marked its backups.
+//! Checks that this build reads the records with which earlier builds detected forked histories and
+//! rolled-back disks, and marked their backups.
 //!
 //! A member's history has *forked* if its log conflicts with the cluster's in a way that Raft
 //! cannot repair. A *lineage* identifies one continuous sequence of revisions. `answers.jsonl` has
@@ -13,12 +13,12 @@ use quorate_harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::nodes::{UpgradedCluster, reserve_peer_urls};
+use super::nodes::{N1, N2, N3, UpgradedCluster, reserve_peer_urls};
 
-/// The beginning of the peer addresses in the archives.
+/// The first three octets of the peer addresses in the fixtures.
 const NETWORK: &str = "127.77.4";
 
-/// The first nodes of an archive, one for each URL. Their flags name no other nodes.
+/// Prepares the first nodes of a fixture, one for each URL. Their flags name no other nodes.
 fn prepare_nodes(dir: &Path, peer_urls: &[String]) -> UpgradedCluster {
     UpgradedCluster::prepare(
         Launcher::new(peer_urls.len())
@@ -31,7 +31,8 @@ fn read_identity(data_dir: &Path) -> Value {
     serde_json::from_slice(&fs::read(data_dir.join("identity.json")).unwrap()).unwrap()
 }
 
-/// The number, first index and ID of each term in a node's identity.
+/// `[number, first index, ID]` for each Raft term in a node's `identity.json`. The ID distinguishes
+/// terms that have the same number in forked histories.
 fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
     let identity = read_identity(data_dir);
     let terms = identity["terms"]["terms"].as_array().into_iter().flatten();
@@ -43,11 +44,12 @@ fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
 /// Removes the terms from the identity, which leaves their IDs only in the log.
 fn remove_stored_terms(data_dir: &Path) {
     let mut identity = read_identity(data_dir);
-    // The seal contains the checksum of the file.
+    // `seal` contains the checksum of the file, which would no longer match.
     for field in ["seal", "terms"] {
         identity.as_object_mut().unwrap().remove(field).unwrap();
     }
     fs::write(data_dir.join("identity.json"), identity.to_string()).unwrap();
+    // This is the second copy of the file.
     fs::remove_file(data_dir.join("identity.copy")).unwrap();
 }
 
@@ -56,15 +58,15 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpack_for_each_build("forked") {
         let mut majority = prepare_nodes(dir.path(), &peer_urls);
-        majority.start(1..3).await;
-        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..1]);
+        majority.start(N2..N3 + 1).await;
+        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..=N1]);
         forked_member.cluster.start_all();
 
         // Only the stored terms contain the revision of the fork.
         let finding =
             "The history of n1 has forked from the history of n2 and n3 after revision 2.";
         eventually("the fork is reported", || async {
-            let status = majority.run_on(1, &["status"])?;
+            let status = majority.run_on(N2, &["status"])?;
             if status.contains(finding) {
                 Ok(())
             } else {
@@ -72,12 +74,12 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
             }
         })
         .await;
-        forked_member.cluster.nodes[0]
+        forked_member.cluster.nodes[N1]
             .until_logged("serves no clients")
             .await;
 
         let responses = read_json_lines(&dir.path().join("answers.jsonl"));
-        for index in 1..3 {
+        for index in [N2, N3] {
             majority.assert_recorded_responses(index, &responses, &["get"]);
         }
     }
@@ -89,15 +91,16 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
     for dir in unpack_for_each_build("forked") {
         let data_dir = dir.path().join("n3");
         let expected = stored_terms(&data_dir);
+        let id_position = 2;
         assert!(
-            expected.iter().any(|term| term[2] != 0),
+            expected.iter().any(|term| term[id_position] != 0),
             "no term has an ID"
         );
         remove_stored_terms(&data_dir);
 
         // The node runs alone, so no leader can supply the terms.
         let mut nodes = prepare_nodes(dir.path(), &peer_urls);
-        nodes.cluster.nodes[2].start_again();
+        nodes.cluster.nodes[N3].start_again();
         eventually("the terms are stored again", || async {
             let terms = stored_terms(&data_dir);
             if terms == expected {
@@ -114,11 +117,12 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
 async fn forked_member_of_an_earlier_build_contacts_its_former_peers() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpack_for_each_build("forked") {
-        // The real n2 would call n1, and so reveal an address that must come from n1's data.
-        let address = peer_urls[1].trim_start_matches("http://");
+        // A plain listener stands in for n2. A real n2 would call n1 and reveal its address, but n1
+        // must find that address in its own data.
+        let address = peer_urls[N2].trim_start_matches("http://");
         let peer_listener = TcpListener::bind(address).await.unwrap();
 
-        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..1]);
+        let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..=N1]);
         forked_member.cluster.start_all();
         let accepted = timeout(DEADLINE, peer_listener.accept()).await;
         accepted.expect("n1 must call n2").unwrap();
@@ -131,7 +135,7 @@ async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
     for dir in unpack_for_each_build("rolled-back") {
         // The node runs alone, so no peer can tell it what it has lost.
         let mut nodes = prepare_nodes(dir.path(), &peer_urls);
-        let node = &mut nodes.cluster.nodes[2];
+        let node = &mut nodes.cluster.nodes[N3];
         node.start_again();
 
         assert!(!node.wait_for_exit(DEADLINE).await.success());
@@ -146,16 +150,17 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
         for line in read_json_lines(&dir.path().join("answers.jsonl")) {
             // Each recorded command is `snapshot status FILE`.
             let file = dir.path().join(line["ask"][2].as_str().unwrap());
-            let status = quorate()
+            let output = quorate()
                 .args(["snapshot", "status", "-w", "json"])
                 .arg(file)
                 .run();
 
+            // The command fails only for a backup that is marked as incomplete.
             assert_eq!(
-                status.status.success(),
+                output.status.success(),
                 line["answer"]["incomplete"].is_null()
             );
-            let status = serde_json::from_slice(&status.stdout).unwrap();
+            let status = serde_json::from_slice(&output.stdout).unwrap();
             assert_eq!(difference(&line["answer"], &status), None);
         }
     }
@@ -172,15 +177,15 @@ async fn scheduled_backups_of_an_earlier_build_are_rotated() {
         let old_backup = dir.path().join(responses[1]["ask"][2].as_str().unwrap());
         assert!(old_backup.exists());
 
-        let mut nodes = prepare_nodes(dir.path(), &peer_urls[..1]);
+        let mut nodes = prepare_nodes(dir.path(), &peer_urls[..=N1]);
         let backup_dir = format!("--backup-dir={}", dir.path().join("backups").display());
-        nodes.cluster.nodes[0].add_flags([&backup_dir, "--backup-interval=1s", "--backup-keep=1"]);
-        nodes.start(0..1).await;
-        nodes.run_on(0, &["put", "greeting", "upgraded"]).unwrap();
+        nodes.cluster.nodes[N1].add_flags([&backup_dir, "--backup-interval=1s", "--backup-keep=1"]);
+        nodes.start(N1..N2).await;
+        nodes.run_on(N1, &["put", "greeting", "upgraded"]).unwrap();
 
         eventually("the old backup is deleted", || async {
             if old_backup.exists() {
-                Err(nodes.cluster.nodes[0].log_tail())
+                Err(nodes.cluster.nodes[N1].log_tail())
             } else {
                 Ok(())
             }

@@ -8,19 +8,24 @@ use quorate_harness::fixtures::{self, difference};
 use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 
+// The indexes of the nodes n1, n2 and n3.
+pub(super) const N1: usize = 0;
+pub(super) const N2: usize = 1;
+pub(super) const N3: usize = 2;
+
 pub(super) const ROOT_LOGIN: &str = "root:root-secret";
-/// The commands that read data, as opposed to members.
+/// The commands that read keys, leases and accounts, as opposed to the membership.
 pub(super) const DATA_COMMANDS: [&str; 4] = ["get", "lease", "user", "role"];
 /// The commands of [`DATA_COMMANDS`], and the history with its times and authors.
 pub(super) const DATA_AND_HISTORY_COMMANDS: [&str; 5] = ["get", "lease", "user", "role", "history"];
 /// Part of the error with which a standby rejects a request.
 const STANDBY_ERROR: &str = "is a standby";
 
-/// Waits until the peer addresses in a network are free. Returns their URLs, and a listener that
-/// reserves them until it is dropped.
+/// Waits until the three fixed peer addresses of a fixture are free. `network` is their first three
+/// octets. Returns their URLs, and a listener that reserves them until it is dropped.
 pub(super) async fn reserve_peer_urls(network: &str) -> ([String; 3], TcpListener) {
     let address = |n: u8| format!("{network}.{n}:14380");
-    // No node uses this address. A test holds it to keep other tests off the three others.
+    // No node uses this address. Binding it acts as a lock on the three peer addresses.
     let lock_address = address(9);
     let address_lock = fixtures::lock_addresses(&lock_address, [1, 2, 3].map(address)).await;
     (
@@ -33,25 +38,25 @@ pub(super) async fn reserve_peer_urls(network: &str) -> ([String; 3], TcpListene
 /// busy machine.
 pub(super) fn run_client(
     endpoints: &str,
-    user: Option<&str>,
+    login: Option<&str>,
     args: &[&str],
 ) -> Result<String, String> {
     quorate()
         .args(args)
         .args(["--endpoints", endpoints])
         .args(["--dial-timeout=30s", "--command-timeout=30s"])
-        .args(user.map(|user| format!("--user={user}")))
+        .args(login.map(|login| format!("--user={login}")))
         .run()
         .into_result()
 }
 
-/// A cluster with existing data.
+/// A cluster of this build that runs on the data of an earlier build.
 pub(super) struct UpgradedCluster {
     pub(super) cluster: Cluster,
     /// The login for commands, once authentication is enabled.
-    pub(super) user: Option<&'static str>,
-    /// Whether the cluster rejects clients as a standby. `start` then takes that error for
-    /// readiness.
+    pub(super) login: Option<&'static str>,
+    /// Whether the cluster rejects clients as a standby. `start` then treats that error as a sign
+    /// that a node is ready.
     pub(super) is_standby: bool,
 }
 
@@ -62,7 +67,7 @@ impl UpgradedCluster {
             cluster: launcher
                 .flags(["--initial-cluster-token=fixture"])
                 .prepare(),
-            user: None,
+            login: None,
             is_standby: false,
         }
     }
@@ -96,7 +101,7 @@ impl UpgradedCluster {
 
     /// Runs a client command against one node.
     pub(super) fn run_on(&self, index: usize, args: &[&str]) -> Result<String, String> {
-        run_client(&self.cluster.members[index].client_url, self.user, args)
+        run_client(&self.cluster.members[index].client_url, self.login, args)
     }
 
     /// Runs a client command that must succeed against one node, and parses its JSON output.
@@ -131,9 +136,9 @@ impl UpgradedCluster {
                 continue;
             }
 
-            let difference = difference(&line["answer"], &self.run_json(index, &args));
+            let mismatch = difference(&line["answer"], &self.run_json(index, &args));
             assert_eq!(
-                difference, None,
+                mismatch, None,
                 "{} responds differently to {args:?}",
                 self.cluster.members[index].name
             );
@@ -147,21 +152,22 @@ impl UpgradedCluster {
     }
 
     pub(super) fn enable_authentication(&mut self) {
-        self.run_on(0, &["auth", "enable"]).unwrap();
-        self.user = Some(ROOT_LOGIN);
+        self.run_on(N1, &["auth", "enable"]).unwrap();
+        self.login = Some(ROOT_LOGIN);
     }
 
     /// Checks that passwords are required, and that the permissions of the old build apply.
     pub(super) fn assert_auth_enforced(&self, responses: &[Value]) {
-        // Finds the recorded `user get NAME` of the user whose role `app` may write under `app/`.
+        // Take NAME from the recorded `user get NAME` of the user with the role `app`, which may
+        // write under `app/`.
         let user_record = responses
             .iter()
             .find(|line| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app");
         let name = user_record.unwrap()["ask"][2].as_str().unwrap();
         let valid_login = format!("{name}:{name}-secret");
         let invalid_login = format!("{name}:wrong");
-        let run_as = |args: &[&str], user: &str| {
-            run_client(&self.cluster.members[1].client_url, Some(user), args)
+        let run_as = |args: &[&str], login: &str| {
+            run_client(&self.cluster.members[N2].client_url, Some(login), args)
         };
 
         run_as(&["put", "app/owner", "the same"], &valid_login).unwrap();
@@ -178,17 +184,20 @@ impl UpgradedCluster {
 
     /// Checks that a node starts again on files to which both builds have written.
     pub(super) async fn assert_data_survives_restart(&mut self) {
-        let large = "new ".repeat(5000);
-        self.run_on(2, &["put", "large/2", &large]).unwrap();
+        let large_value = "new ".repeat(5000);
+        self.run_on(N3, &["put", "large/2", &large_value]).unwrap();
         let read_all_keys =
-            |nodes: &UpgradedCluster| nodes.run_json(2, &["get", "", "--from-key"])["kvs"].take();
+            |nodes: &UpgradedCluster| nodes.run_json(N3, &["get", "", "--from-key"])["kvs"].take();
         let before = read_all_keys(self);
 
-        assert!(self.cluster.nodes[2].terminate(DEADLINE).await.success());
-        self.start(2..3).await;
+        assert!(self.cluster.nodes[N3].terminate(DEADLINE).await.success());
+        self.start(N3..N3 + 1).await;
 
         assert_eq!(difference(&before, &read_all_keys(self)), None);
-        let read = self.run_on(2, &["get", "large/2"]).unwrap();
-        assert!(read == format!("large/2\n{large}\n"), "{read:.200}");
+        let output = self.run_on(N3, &["get", "large/2"]).unwrap();
+        assert!(
+            output == format!("large/2\n{large_value}\n"),
+            "{output:.200}"
+        );
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 
-fn key(text: &str) -> String {
+fn key_of(text: &str) -> String {
     Name::parse(text)
         .unwrap_or_else(|error| panic!("{text:?}: {error}"))
         .key()
@@ -35,7 +35,7 @@ fn equivalent_spellings_have_the_same_key() {
         ("Ada\u{A0}Lovelace", "ada \u{3000} lovelace"),
         ("ᾳ\u{301}", "ᾴ"),
     ] {
-        assert_eq!(key(left), key(right), "{left:?} and {right:?}");
+        assert_eq!(key_of(left), key_of(right), "{left:?} and {right:?}");
     }
 }
 
@@ -44,11 +44,12 @@ fn distinct_names_have_different_keys() {
     for (left, right) in [
         ("Ada", "Adá"),
         ("a b", "ab"),
+        // A Latin and a Cyrillic letter.
         ("a", "а"),
         ("<b>", "b"),
         ("a/b", "a%2Fb"),
     ] {
-        assert_ne!(key(left), key(right), "{left:?} and {right:?}");
+        assert_ne!(key_of(left), key_of(right), "{left:?} and {right:?}");
     }
 }
 
@@ -203,13 +204,13 @@ fn length_counts_scalars_after_normalisation() {
 /// Texts that are likely to be valid names, with many characters that folding and normalization
 /// change.
 fn likely_name() -> impl Strategy<Value = String> {
-    let tricky = prop::sample::select(vec![
+    let tricky_char = prop::sample::select(vec![
         'ß', 'ẞ', 'İ', 'ı', 'ſ', 'K', 'ﬁ', 'Σ', 'ς', 'ᾳ', '\u{345}', '\u{301}', '\u{327}', '¨',
         '½', '…', '㎏', '\u{200D}', '\u{FE0F}', '\u{A0}', ' ', 'ŉ', 'ǰ', '가', '\u{1100}',
         '\u{1161}', 'Ꭰ', 'ꭰ', '𝔄', '<', '&',
     ]);
     prop::collection::vec(
-        prop_oneof![tricky, prop::char::any(), prop::char::range('!', '~')],
+        prop_oneof![tricky_char, prop::char::any(), prop::char::range('!', '~')],
         1..30,
     )
     .prop_map(|chars| chars.into_iter().collect())
@@ -234,17 +235,19 @@ proptest! {
 
     #[test]
     fn a_name_that_was_stored_with_its_marks_keeps_its_key(text in "[a.ه❤ \u{301}\u{200C}\u{200D}\u{FE0F}]{1,5}") {
+        // A name that is already stored may have been trimmed only of white space, and so have
+        // invisible marks at its ends. Parsing it must yield the same key.
         let normalised: String = text.nfc().collect();
         if let Ok(stored) = Name::validate(normalised.trim_matches(is_blank)) {
-            prop_assert_eq!(key(stored.display_name()), stored.key());
+            prop_assert_eq!(key_of(stored.display_name()), stored.key());
         }
     }
 
     #[test]
     fn folding_a_key_again_changes_nothing(text in likely_name()) {
         if let Ok(name) = Name::parse(&text) {
-            let again = comparison_key(name.key());
-            prop_assert_eq!(again.as_str(), name.key());
+            let refolded = comparison_key(name.key());
+            prop_assert_eq!(refolded.as_str(), name.key());
         }
     }
 
@@ -254,14 +257,14 @@ proptest! {
             // A joiner between two marks preserves their order; without it, normalization can swap
             // them. Joiners are therefore removed before folding, which turns the mark U+0345 into
             // a letter.
-            let plain: String = name.display_name().chars().filter(|c| !is_joiner(*c)).collect();
+            let without_joiners: String = name.display_name().chars().filter(|c| !is_joiner_or_selector(*c)).collect();
             for spelling in [
                 name.display_name().nfd().collect::<String>(),
                 name.display_name().nfkc().collect(),
                 name.display_name().nfkd().collect(),
                 // Case folding is defined on NFD: U+0345 becomes a letter and must be in its
                 // canonical position before.
-                plain.nfd().default_case_fold().collect(),
+                without_joiners.nfd().default_case_fold().collect(),
                 format!("\u{3000} {} ", name.display_name()),
                 name.display_name().chars().flat_map(|c| [c, '\u{200D}']).collect(),
             ] {

@@ -20,11 +20,11 @@ use webapp::Clock;
 use webapp::Registry;
 use webapp::Server;
 
-/// The timeout for calls to the store, as in the program.
+/// The timeout for calls to the store, the same as in `quorate web`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Awaits a request. Whenever a call hangs in the store or finds no leader there, advances the
-/// clock so that the call times out at once.
+/// Awaits a request. Whenever a call hangs in the store or finds no leader there, advances
+/// tokio's clock so that the call times out at once.
 pub async fn fast_forward_timeouts<T>(store: &FakeStore, request: impl Future<Output = T>) -> T {
     let mut stalls = store.subscribe_to_stalls();
     let mut request = Box::pin(request);
@@ -40,7 +40,7 @@ pub async fn fast_forward_timeouts<T>(store: &FakeStore, request: impl Future<Ou
     }
 }
 
-/// A clock that tests set manually.
+/// A clock that tests set manually. It holds the Unix time in milliseconds.
 pub struct ManualClock(AtomicI64);
 
 impl ManualClock {
@@ -66,7 +66,8 @@ pub struct TestApp {
 
 impl TestApp {
     pub async fn start(store: &FakeStore, host: &str) -> TestApp {
-        TestApp::start_with_endpoint(&store.endpoint(), host, None).await
+        let requests_max = None;
+        TestApp::start_with_endpoint(&store.endpoint(), host, requests_max).await
     }
 
     /// `requests_max` limits the concurrent requests; `None` keeps the app's default.
@@ -193,6 +194,7 @@ pub async fn read_json(response: Response) -> (u16, Value) {
     (status.as_u16(), value)
 }
 
+/// The value of a header, or an empty string if it is missing.
 pub fn header<'a>(response: &'a Response, name: &str) -> &'a str {
     response
         .headers()

@@ -53,9 +53,10 @@ struct StoreState {
     revision: i64,
     txn_faults: VecDeque<Fault>,
     range_faults: VecDeque<Fault>,
-    delayed: Option<TxnRequest>,
+    /// The transaction that [`Fault::Delay`] has held back.
+    delayed_txn: Option<TxnRequest>,
     has_no_leader: bool,
-    /// See [`FakeStore::subscribe_to_stalls`].
+    /// Signals each call that hangs or finds no leader.
     stalls: watch::Sender<()>,
     /// Number of keys that each range returned.
     range_sizes: Vec<usize>,
@@ -66,7 +67,7 @@ struct StoreState {
 pub struct FakeStore {
     state: Arc<Mutex<StoreState>>,
     address: SocketAddr,
-    /// The server stops when the last clone of this store drops it.
+    /// The server stops when the last clone of this store drops this sender.
     _stop: Arc<watch::Sender<()>>,
 }
 
@@ -107,10 +108,11 @@ impl FakeStore {
         self.state().range_faults.push_back(fault);
     }
 
-    /// Executes the transaction that met [`Fault::Delay`]. Returns whether it wrote anything.
+    /// Executes the transaction that was held back by [`Fault::Delay`]. Returns whether it wrote
+    /// anything.
     pub fn commit_delayed(&self) -> bool {
         let mut state = self.state();
-        let request = state.delayed.take().expect("a delayed transaction");
+        let request = state.delayed_txn.take().expect("a delayed transaction");
         state
             .txn(request)
             .expect("a supported transaction")
@@ -155,7 +157,7 @@ impl FakeStore {
         self.state().txn_count
     }
 
-    /// Changes whenever a call meets [`Fault::Hang`], or is rejected after
+    /// Signals whenever a call is stopped by [`Fault::Hang`], or is rejected after
     /// [`FakeStore::set_no_leader`].
     pub fn subscribe_to_stalls(&self) -> watch::Receiver<()> {
         self.state().stalls.subscribe()
@@ -190,7 +192,9 @@ impl StoreState {
     }
 
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Status> {
-        if request.sort_order != 0 || request.revision != 0 || request.serializable {
+        let is_sorted = request.sort_order != 0;
+        let is_historical = request.revision != 0;
+        if is_sorted || is_historical || request.serializable {
             return Err(Status::unimplemented(
                 "the test store supports only linearizable ranges in key order",
             ));
@@ -349,7 +353,7 @@ impl Kv for KvService {
             }
             Some(Fault::LoseRequest) => return Err(timeout_error()),
             Some(Fault::Delay) => {
-                self.state().delayed = Some(request);
+                self.state().delayed_txn = Some(request);
                 return Err(timeout_error());
             }
             Some(Fault::LoseResponse) => {

@@ -11,35 +11,35 @@ import sys
 import tempfile
 from pathlib import Path
 
-from document import fetch, operations
+from document import fetch_document, list_routes
 
 
-def tighten(document):
+def forbid_undocumented_responses(document):
     """Makes the document forbid fields and statuses that it does not list.
 
-    It allows them, because clients must expect new fields and rare errors. In this test, they mean
-    that the document is incomplete.
+    The served document allows them, because clients must expect new fields and rare errors. In this
+    test, they mean that the document is incomplete.
     """
     for name, schema in document["components"]["schemas"].items():
         # The names of protobuf's messages contain a dot. They are also requests, in which unknown
         # fields are allowed.
         if "." not in name:
             schema["additionalProperties"] = False
-    for _, _, operation in operations(document):
-        operation["responses"].pop("default", None)
+    for route in list_routes(document):
+        route.operation["responses"].pop("default", None)
 
 
-def main(configuration, url):
-    document = fetch(url)
-    tighten(document)
+def main(config_path, url):
+    document = fetch_document(url)
+    forbid_undocumented_responses(document)
 
-    cases = os.environ.get("QUORATE_OPENAPI_CASES")
+    cases_per_operation = os.environ.get("QUORATE_OPENAPI_CASES")
     command = [
         sys.executable,
         "-m",
         "schemathesis.cli",
         "--config-file",
-        Path(configuration).resolve(),
+        Path(config_path).resolve(),
         "run",
         "openapi.json",
     ]
@@ -49,7 +49,7 @@ def main(configuration, url):
         "--seed",
         os.environ.get("QUORATE_OPENAPI_SEED", "1"),
         "--max-examples",
-        cases or "10",
+        cases_per_operation or "10",
     ]
     command += [
         "--generation-database",
@@ -62,10 +62,10 @@ def main(configuration, url):
     # Health checks are about the speed of the generators, which depends on the machine.
     command += ["--suppress-health-check", "all", "--request-timeout", "120", "--no-color"]
 
-    variables = os.environ | {"NO_PROXY": "*", "no_proxy": "*", "PYTHONHASHSEED": "0"}
+    environment = os.environ | {"NO_PROXY": "*", "no_proxy": "*", "PYTHONHASHSEED": "0"}
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "openapi.json").write_text(json.dumps(document))
-        return subprocess.run(command, cwd=folder, env=variables, check=False).returncode
+        return subprocess.run(command, cwd=folder, env=environment, check=False).returncode
 
 
 if __name__ == "__main__":

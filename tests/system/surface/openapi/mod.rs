@@ -1,6 +1,6 @@
-//! The OpenAPI documents, as real servers serve them: they list the same routes as
-//! [`super::routes`], the servers behave as they say, and the manual shows them. After a change,
-//! generate the manual's page again:
+//! Checks the OpenAPI documents that real servers serve: the documents list the same routes as
+//! [`super::routes`], the servers behave as documented, and the manual's page on the HTTP API is up
+//! to date. After a change, regenerate that page:
 //!
 //! ```sh
 //! UPDATE_GENERATED=1 cargo test --workspace --test system surface::openapi::the_manual
@@ -18,14 +18,15 @@ use super::servers::{Node, Server};
 const NO_FLAGS: &str = "";
 const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/surface/openapi");
 const MANUAL_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/http-api.md");
-/// The rest of the page is generated.
+/// Separates the introduction of the manual's page from its generated part.
 const GENERATED_MARKER: &str = "<!-- The rest is generated from the OpenAPI documents: see tests/system/surface/openapi/mod.rs. -->\n\n";
 
-/// What is not part of an API: pages with their files and events, and the path that shows what a
-/// 404 looks like.
+/// Paths that are not part of an API: HTML pages, their assets and event streams, and `/missing`,
+/// which the tests request to get a 404.
 const NON_API_PATTERN: &str = "^/($|console|assets/|names|events$|missing$)";
 
-/// Runs one of the scripts here, and returns its output. `None` if the test is skipped.
+/// Runs a script in [`SCRIPTS_DIR`], and returns its output. Returns `None`, which skips the test,
+/// if the Python packages are not available.
 fn run_python(script: &str, arguments: &[&str]) -> Option<String> {
     let mut python = Command::new(python_venv_bin()?.join("python"));
     let output = python
@@ -39,7 +40,7 @@ fn run_python(script: &str, arguments: &[&str]) -> Option<String> {
 
 /// The operations in a server's document, such as `GET /v1/kv/{key}`.
 async fn documented_operations(server: &Server) -> BTreeSet<String> {
-    let document = server.json("/openapi.json").await.unwrap();
+    let document = server.get_json("/openapi.json").await.unwrap();
     let mut operations = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         let methods = item
@@ -52,9 +53,11 @@ async fn documented_operations(server: &Server) -> BTreeSet<String> {
     operations
 }
 
-/// The method and path of a row of [`routes`], if it calls an API.
+/// Returns `METHOD PATH` for a request from the tables in [`routes`], which starts like
+/// `GET /v1/kv/a?watch`. Returns `None` if the path is not part of an API.
 fn parse_api_route(request: &str) -> Option<String> {
     let mut words = request.split([' ', '?', '\n']);
+    // The documents do not list HEAD separately.
     let method = words.next()?.replace("HEAD", "GET");
     let path = words.next()?;
     let is_api = !Regex::new(NON_API_PATTERN).unwrap().is_match(path);
@@ -62,9 +65,9 @@ fn parse_api_route(request: &str) -> Option<String> {
 }
 
 fn assert_operations_match_routes(operations: &BTreeSet<String>, routes: &BTreeSet<String>) {
-    // A parameter is always the end of the path.
+    // Parameters such as `{key}` always come last in a path, so comparing the prefix is enough.
     let is_match = |operation: &str, route: &str| match operation.split_once('{') {
-        Some((start, _)) => route.starts_with(start),
+        Some((prefix, _)) => route.starts_with(prefix),
         None => route == operation,
     };
 
@@ -94,9 +97,9 @@ async fn the_documents_list_exactly_the_routes() {
         routes::CONSOLE,
     ]
     .concat();
-    let gateway = Method::ALL.iter().flat_map(|method| method.gateway_paths());
+    let gateway_paths = Method::ALL.iter().flat_map(|method| method.gateway_paths());
     let mut node_routes: BTreeSet<_> = requests.into_iter().filter_map(parse_api_route).collect();
-    node_routes.extend(gateway.map(|path| format!("POST /v3/{path}")));
+    node_routes.extend(gateway_paths.map(|path| format!("POST /v3/{path}")));
     assert_operations_match_routes(&documented_operations(&node.server).await, &node_routes);
 
     let (web, _balancer) = node.start_web_and_balancer().await;
@@ -117,7 +120,7 @@ async fn the_manual_shows_the_documents() {
     };
 
     let page = fs::read_to_string(MANUAL_PAGE).unwrap();
-    let (introduction, committed) = page.split_once(GENERATED_MARKER).unwrap();
+    let (introduction, checked_in) = page.split_once(GENERATED_MARKER).unwrap();
     if env::var_os("UPDATE_GENERATED").is_some() {
         fs::write(
             MANUAL_PAGE,
@@ -126,7 +129,7 @@ async fn the_manual_shows_the_documents() {
         .unwrap();
     } else {
         assert!(
-            committed == generated,
+            checked_in == generated,
             "{MANUAL_PAGE} is out of date: see the top of {}",
             file!()
         );

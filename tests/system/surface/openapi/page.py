@@ -4,15 +4,15 @@ import re
 import shlex
 import sys
 
-from document import example_body, example_target, fetch, operations, resolved
+from document import example_body, example_target, fetch_document, list_routes, resolve_ref
 
 
 def anchor(heading):
     return re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-")
 
 
-def table(head, rows):
-    lines = [head, ["---"] * len(head), *rows]
+def table(header, rows):
+    lines = [header, ["---"] * len(header), *rows]
     return "\n".join(
         "| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines
     )
@@ -23,31 +23,32 @@ def is_gateway(path):
     return path.startswith("/v3/")
 
 
-def name_of(reference):
+def component_name(reference):
     return reference["$ref"].split("/")[-1]
 
 
 class ServerReference:
     """The part of the page about one server.
 
-    `prefix` keeps its headings apart from those of the other one.
+    `heading_prefix` distinguishes its headings from those of the other server.
     """
 
-    def __init__(self, document, address, prefix):
-        self.document, self.address, self.prefix = document, address, prefix
+    def __init__(self, document, address, heading_prefix):
+        self.document, self.address, self.heading_prefix = document, address, heading_prefix
         tags = [tag["name"] for tag in document["tags"]]
-        self.operations = sorted(
-            operations(document), key=lambda found: (tags.index(found[2]["tags"][0]), found[1])
+        self.routes = sorted(
+            list_routes(document),
+            key=lambda route: (tags.index(route.operation["tags"][0]), route.path),
         )
-        # Errors that several routes have, by status and name. They are explained once.
-        self.errors = {}
-        # So are the parameters that several routes have.
-        self.shared = list(document["components"].get("parameters", {}).values())
+        # The errors that several routes share, by status and name. Formatting a route adds its
+        # errors here, and `sections` describes them once, after the routes.
+        self.common_errors = {}
+        self.common_parameters = list(document["components"].get("parameters", {}).values())
 
     def link(self, text, heading):
-        return f"[{text}](#{anchor(self.prefix + heading)})"
+        return f"[{text}](#{anchor(self.heading_prefix + heading)})"
 
-    def index(self):
+    def format_route_index(self):
         """The table of all routes, except those of etcd's JSON gateway."""
         rows = [
             [
@@ -55,7 +56,7 @@ class ServerReference:
                 operation["summary"],
                 operation.get("x-access", "anyone"),
             ]
-            for method, path, operation in self.operations
+            for method, path, operation in self.routes
             if not is_gateway(path)
         ]
         return table(["route", "purpose", "access"], rows)
@@ -66,38 +67,40 @@ class ServerReference:
         yield self.document["info"]["description"].strip()
 
         for tag in self.document["tags"]:
-            yield f"## {self.prefix}{tag['name']}"
+            yield f"## {self.heading_prefix}{tag['name']}"
             yield tag["description"]
-            routes = [route for route in self.operations if tag["name"] in route[2]["tags"]]
-            if is_gateway(routes[0][1]):
-                yield self.gateway(routes)
+            routes = [route for route in self.routes if tag["name"] in route.operation["tags"]]
+            if is_gateway(routes[0].path):
+                yield self.format_gateway_table(routes)
             else:
                 for route in routes:
-                    yield from self.operation(*route)
+                    yield from self.route_sections(*route)
 
-        if self.shared:
-            yield f"## {self.prefix}Common parameters"
-            yield self.parameters(self.shared)
+        if self.common_parameters:
+            yield f"## {self.heading_prefix}Common parameters"
+            yield self.format_parameters(self.common_parameters)
 
-        yield f"## {self.prefix}Common errors"
-        yield self.responses((status, error) for (status, _), error in sorted(self.errors.items()))
+        yield f"## {self.heading_prefix}Common errors"
+        yield self.format_responses(
+            (status, error) for (status, _), error in sorted(self.common_errors.items())
+        )
 
-        yield f"## {self.prefix}Objects"
+        yield f"## {self.heading_prefix}Objects"
         schemas = self.document["components"]["schemas"]
         # etcd's messages have a dot in their names. They are left to the document itself.
         for name in sorted(name for name in schemas if "." not in name):
-            yield f"### {self.prefix}{name}"
+            yield f"### {self.heading_prefix}{name}"
             if description := schemas[name].get("description"):
                 yield description
-            yield self.fields(schemas[name])
+            yield self.format_fields(schemas[name])
 
-    def gateway(self, routes):
+    def format_gateway_table(self, routes):
         """etcd defines these routes, so an example of each is enough."""
         rows = []
         for _, path, operation in routes:
             for status in ("4XX", "5XX"):
                 response = operation["responses"][status]
-                self.errors[status, name_of(response)] = response
+                self.common_errors[status, component_name(response)] = response
             purpose = f"{operation['summary']}. {operation.get('description', '')}".strip()
             purpose += " Streams JSON lines." if operation["x-stream"] else ""
             rows.append(
@@ -105,53 +108,60 @@ class ServerReference:
             )
         return table(["POST to", "purpose", "access", "example body"], rows)
 
-    def parameters(self, parameters):
+    def format_parameters(self, parameters):
         rows = []
         for parameter in parameters:
-            place = "" if parameter["in"] == "query" else f" ({parameter['in']})"
+            location_suffix = "" if parameter["in"] == "query" else f" ({parameter['in']})"
             rows.append(
                 [
-                    f"`{parameter['name']}`{place}",
-                    self.type(parameter["schema"]),
+                    f"`{parameter['name']}`{location_suffix}",
+                    self.format_type(parameter["schema"]),
                     parameter["description"],
                 ]
             )
         return table(["parameter", "type", "meaning"], rows)
 
-    def operation(self, method, path, operation):
-        # As code, because mdBook takes braces at the end of a heading for attributes.
-        yield f"### {self.prefix}`{method} {path}`"
+    def route_sections(self, method, path, operation):
+        # The route is in backticks, because mdBook parses braces that end a heading as attributes.
+        yield f"### {self.heading_prefix}`{method} {path}`"
         yield f"{operation['summary']}. {operation.get('description', '')}".strip()
-        yield f"```sh\n{self.curl(method, path, operation)}\n```"
+        yield f"```sh\n{self.format_curl_command(method, path, operation)}\n```"
 
-        if specific := [
-            parameter for parameter in operation["parameters"] if parameter not in self.shared
+        if specific_parameters := [
+            parameter
+            for parameter in operation["parameters"]
+            if parameter not in self.common_parameters
         ]:
-            yield self.parameters(specific)
-        if shared := [
+            yield self.format_parameters(specific_parameters)
+        if common_names := [
             f"`{parameter['name']}`"
             for parameter in operation["parameters"]
-            if parameter in self.shared
+            if parameter in self.common_parameters
         ]:
-            yield f"{self.link('Common parameters', 'Common parameters')}: {', '.join(shared)}."
+            link = self.link("Common parameters", "Common parameters")
+            yield f"{link}: {', '.join(common_names)}."
         if body := operation.get("requestBody"):
-            yield f"Request: {body.get('description') or self.body(body)}"
+            yield f"Request: {body.get('description') or self.format_body_type(body)}"
 
-        # Shared JSON errors are described once, under "Common errors".
-        own, common = [], []
+        specific_responses, common_statuses = [], []
         for status, response in operation["responses"].items():
-            if "$ref" in response and list(resolved(self.document, response)["content"]) == [
-                "application/json"
-            ]:
-                self.errors[status, name_of(response)] = response
-                common.append(status)
+            if self.is_common_error(response):
+                self.common_errors[status, component_name(response)] = response
+                common_statuses.append(status)
             else:
-                own.append((status, response))
-        yield self.responses(own)
-        if common := [status for status in common if status != "default"]:
-            yield f"{self.link('Common errors', 'Common errors')}: {', '.join(common)}."
+                specific_responses.append((status, response))
+        yield self.format_responses(specific_responses)
+        if listed_statuses := [status for status in common_statuses if status != "default"]:
+            yield f"{self.link('Common errors', 'Common errors')}: {', '.join(listed_statuses)}."
 
-    def curl(self, method, path, operation):
+    def is_common_error(self, response):
+        """Whether this is a shared JSON error, which is described once under "Common errors"."""
+        if "$ref" not in response:
+            return False
+        content_types = list(resolve_ref(self.document, response)["content"])
+        return content_types == ["application/json"]
+
+    def format_curl_command(self, method, path, operation):
         words, body = ["curl"], example_body(operation)
         if operation.get("x-stream"):
             words.append("-N")
@@ -160,71 +170,75 @@ class ServerReference:
             words += ["-X", method]
         words.append(self.address + example_target(path, operation))
         if body is not None:
-            # Only the web app, which is the server with a prefix, looks at the content type.
-            words += ["-H", "Content-Type: application/json"] if self.prefix else []
+            # Only the web app checks the content type, and only its headings have a prefix.
+            is_web_app = bool(self.heading_prefix)
+            words += ["-H", "Content-Type: application/json"] if is_web_app else []
             words += ["-d", body]
         return shlex.join(words)
 
-    def responses(self, responses):
+    def format_responses(self, responses):
         lines = []
         for status, response in responses:
-            response = resolved(self.document, response)
+            response = resolve_ref(self.document, response)
             headers = ", ".join(f"`{name}`" for name in response.get("headers", {}))
             meaning = response["description"] + (f" Headers: {headers}." if headers else "")
-            body = self.body(response)
-            # The introduction says what the body of an error is.
+            body = self.format_body_type(response)
+            # Errors have a `Problem` as their body, which the page's introduction already says.
             if body and body != self.link("Problem", "Problem"):
                 meaning += f" Body: {body}."
             lines.append(f"- **{status.replace('default', 'Other')}**: {meaning}")
         return "\n".join(lines)
 
-    def body(self, message):
+    def format_body_type(self, message):
         content = message.get("content", {}).items()
         return " or ".join(
-            self.type(media["schema"]) if "schema" in media else f"`{kind}`"
+            self.format_type(media["schema"]) if "schema" in media else f"`{kind}`"
             for kind, media in content
         )
 
-    def fields(self, schema):
+    def format_fields(self, schema):
         rows = []
         required = schema.get("required")
         for name, field in schema["properties"].items():
-            kind = self.type(field) + (", optional" if required and name not in required else "")
+            kind = self.format_type(field) + (
+                ", optional" if required and name not in required else ""
+            )
             rows.append([f"`{name}`", kind, field.get("description", "")])
 
         if any(meaning for _, _, meaning in rows):
             return table(["field", "type", "meaning"], rows)
         return "Fields: " + ", ".join(f"{name} ({kind})" for name, kind, _ in rows) + "."
 
-    def type(self, schema):
+    def format_type(self, schema):
         if "$ref" in schema:
-            name = name_of(schema)
+            name = component_name(schema)
             return self.link(name, name)
         if choices := schema.get("oneOf") or schema.get("anyOf"):
-            return " or ".join(map(self.type, choices))
+            return " or ".join(map(self.format_type, choices))
         if schema["type"] == "array":
-            return f"list of {self.type(schema['items'])}"
+            return f"list of {self.format_type(schema['items'])}"
         if schema["type"] == "object":
             if "properties" not in schema:
                 return "object"
             fields = schema["properties"].items()
             described = [
-                f"`{name}`: {self.type(field)}" + description_suffix(field)
+                f"`{name}`: {self.format_type(field)}" + description_suffix(field)
                 for name, field in fields
             ]
             return "{" + ", ".join(described) + "}"
-        return plain_type(schema)
+        return format_scalar_type(schema)
 
 
 def description_suffix(field):
     return f" ({field['description'].removesuffix('.')})" if "description" in field else ""
 
 
-def plain_type(schema):
+def format_scalar_type(schema):
     if "enum" in schema:
         text = " or ".join(f"`{value}`" for value in schema["enum"])
     elif schema["type"] == "string":
-        text = {"byte": "base64"}.get(schema.get("format"), schema.get("format", "string"))
+        string_format = schema.get("format", "string")
+        text = "base64" if string_format == "byte" else string_format
     else:
         text = " or ".join(schema["type"]) if isinstance(schema["type"], list) else schema["type"]
 
@@ -236,13 +250,13 @@ def plain_type(schema):
 
 
 def main(node_url, web_url):
-    node = ServerReference(fetch(node_url), "localhost:2379", "")
-    web = ServerReference(fetch(web_url), "localhost:8080", "Web app: ")
+    node = ServerReference(fetch_document(node_url), "localhost:2379", heading_prefix="")
+    web = ServerReference(fetch_document(web_url), "localhost:8080", heading_prefix="Web app: ")
     blocks = [
         "## Routes of a node",
-        node.index(),
+        node.format_route_index(),
         "## Routes of the web app",
-        web.index(),
+        web.format_route_index(),
         *node.sections(),
         *web.sections(),
     ]
