@@ -439,7 +439,7 @@ mod tests {
     /// See tests/surface/README.md. This test is here because no other crate can see the commands.
     #[test]
     fn commands_flags_and_their_variables_remain() {
-        use quorate_surface::{CommandLine, Kind, check};
+        use quorate_surface::{CommandLine, Kind, check_against_listings};
 
         let surface = CommandLine::new(PROGRAM, full_parser());
 
@@ -456,9 +456,9 @@ mod tests {
         let node = full_parser().find_subcommand(NODE).cloned().unwrap();
         like_etcd::rewrite(&node, [], record_variable, |_| Ok(String::new())).unwrap();
 
-        check(Kind::Commands, &surface.commands).unwrap();
-        check(Kind::Flags, &surface.flags).unwrap();
-        check(Kind::FlagVariables, &variables.into_inner()).unwrap();
+        check_against_listings(Kind::Commands, &surface.commands).unwrap();
+        check_against_listings(Kind::Flags, &surface.flags).unwrap();
+        check_against_listings(Kind::FlagVariables, &variables.into_inner()).unwrap();
     }
 
     #[test]

@@ -108,7 +108,7 @@ pub fn single_node_client(
 
 /// Returns a client with the same connections but no credentials, for calls that must work without
 /// a quorum. A login needs a quorum, even if authentication is disabled.
-pub fn without_login(client: &Client) -> Client {
+pub fn client_without_credentials(client: &Client) -> Client {
     let connections = client.pool().connections().cloned().collect();
     let credentials = None;
     client.clone_with_pool(EndpointPool::new(

@@ -86,8 +86,8 @@ pub mod internals {
         autopilot::{ClusterReport, cluster_report, fetch_document},
         classify::{Failure, FailureKind},
         client::{
-            client_with_options, has_endpoint, set_connector, set_forwarded_for, set_password_file,
-            single_node_client, without_login,
+            client_with_options, client_without_credentials, has_endpoint, set_connector,
+            set_forwarded_for, set_password_file, single_node_client,
         },
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},

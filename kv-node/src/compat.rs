@@ -9,11 +9,11 @@ use crate::{
     cli::{Args, ConfigError, settings::Settings, unsupported_wal_dir},
     cluster::leader_transfer::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
-    data_dir::{identity::DataDir, storage::CACHES_BYTES},
+    data_dir::{identity::DataDir, storage::DEFAULT_MEMORY_BUDGET_BYTES},
     format::protocol::Formats,
     node::{
         Limits,
-        change_stream::CopyOptions,
+        change_stream::ArchiveAndStandbyOptions,
         env::Env,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },
@@ -117,18 +117,18 @@ impl From<Config> for Settings {
             wal_dir: None,
             audit: None,
             // No archive, and not a standby of another cluster.
-            copies: CopyOptions::default(),
+            archive_and_standby: ArchiveAndStandbyOptions::default(),
             compatible_with: None,
             formats: Formats::NEWEST,
-            memory_budget: CACHES_BYTES,
+            memory_budget: DEFAULT_MEMORY_BUDGET_BYTES,
             // The metrics omit the durations of gRPC calls.
-            measures_calls: false,
+            records_grpc_durations: false,
             injects_faults: false,
-            names: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
-            resources: crate::runtime::resources::sample_process,
+            name_resolver: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
+            sample_resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
             // The node probes its links, and logs the problems that it finds.
-            diagnoses: true,
+            runs_diagnostics: true,
             flags_to_persist: None,
         }
     }

@@ -102,14 +102,14 @@ use startup::running;
 /// Internals for the simulation and this crate's integration tests. They change without notice.
 #[doc(hidden)]
 pub mod internals {
-    // `Bounds` are the limits that all ports of one kind share. `Formats` are the newest versions
+    // `PortLimits` are the limits that all ports of one kind share. `Formats` are the newest versions
     // that a release sends and stores. `Attempt` is the result of one try to propose a command.
-    // `CopyOptions` configures the archive and standby replication, and `Upstream` is the value of
+    // `ArchiveAndStandbyOptions` configures the archive and standby replication, and `Upstream` is the value of
     // `--standby-of`.
     pub use crate::{
         api::{
             errors::ApiError,
-            server::{Bounds, Security, serve, switch::Port},
+            server::{PortLimits, Security, serve, switch::Port},
         },
         cli::settings::Settings,
         cluster::{
@@ -136,8 +136,8 @@ pub mod internals {
                 StoredMembership, TypeConfig,
             },
         },
-        node::change_stream::{CopyOptions, Upstream},
-        runtime::{resources::Resources, urls::listen as listen_urls},
+        node::change_stream::{ArchiveAndStandbyOptions, Upstream},
+        runtime::{resources::Resources, urls::parse_listen_urls as listen_urls},
         startup::recover::rebuild::recovered_identity,
         startup::running::{lifecycle::run, open, prepare_rejoin, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},

@@ -7,7 +7,7 @@ use axum::{Extension, Router, routing::get};
 use kv_core::{AuthCommand, Command, Permission, PermissionKind, PermissionRange, Secret};
 use kv_node::{
     AuthOptions, Bootstrap, Config, Env, Listen, Running, Tls,
-    internals::{Bounds, Security, listen_urls, serve},
+    internals::{PortLimits, Security, listen_urls, serve},
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
@@ -314,7 +314,7 @@ async fn one_port_serves_http_and_https() {
     let stop = CancellationToken::new();
     let service = Router::new().route("/", get(echo_common_name));
     let http_or_https = Security::Either(tls);
-    let peer_port_limits = Bounds::for_members();
+    let peer_port_limits = PortLimits::for_members();
     let drain_timeout = Duration::MAX;
     let serving = tokio::spawn(serve(
         listener,

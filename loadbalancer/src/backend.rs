@@ -75,7 +75,7 @@ pub(crate) struct LastCheck {
     /// Whether an HTTP response arrived, with any status.
     pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
-    pub is_concurrent: bool,
+    pub answers_checks_while_busy: bool,
     /// The random ID that a node's leader has drawn for its Raft term, see [`crate::terms`].
     pub term_id: Option<u64>,
 }
@@ -129,8 +129,8 @@ pub(crate) struct Backend {
     has_recent_failure: AtomicBool,
     /// Whether its last check timed out.
     is_unresponsive: AtomicBool,
-    /// What the last successful check declared, see [`Backend::is_concurrent`].
-    is_concurrent: AtomicBool,
+    /// What the last successful check declared, see [`Backend::answers_checks_while_busy`].
+    answers_checks_while_busy: AtomicBool,
     /// Notified at each check that times out while it is down.
     frozen_notify: Arc<Notify>,
     /// Notified at each such check once it has been frozen for [`DEFAULT_HOLD`].
@@ -175,7 +175,7 @@ impl Backend {
             usable_at_ms: AtomicU64::new(NEVER),
             has_recent_failure: AtomicBool::new(false),
             is_unresponsive: AtomicBool::new(false),
-            is_concurrent: AtomicBool::new(false),
+            answers_checks_while_busy: AtomicBool::new(false),
             frozen_notify: Arc::default(),
             frozen_beyond_grace_notify: Arc::default(),
             frozen_since: Mutex::new(None),
@@ -256,8 +256,8 @@ impl Backend {
     /// Whether it answers health checks during slow requests. Only then do missed checks show that
     /// it is frozen. A server with one worker may just be busy, and retrying its slow request
     /// elsewhere would block another server too.
-    pub(crate) fn is_concurrent(&self) -> bool {
-        self.kind == Kind::Node || self.is_concurrent.load(Relaxed)
+    pub(crate) fn answers_checks_while_busy(&self) -> bool {
+        self.kind == Kind::Node || self.answers_checks_while_busy.load(Relaxed)
     }
 
     /// Resolves once it is down and does not answer checks at all.
@@ -297,11 +297,11 @@ impl Backend {
 
     /// The key in the store with which a service announces it. `None` if it was found in another
     /// way.
-    pub(crate) fn announcement(&self) -> Option<bytes::Bytes> {
+    pub(crate) fn announcement_key(&self) -> Option<bytes::Bytes> {
         self.announcement_key.lock().clone()
     }
 
-    pub(crate) fn set_announcement(&self, key: Option<bytes::Bytes>) {
+    pub(crate) fn set_announcement_key(&self, key: Option<bytes::Bytes>) {
         *self.announcement_key.lock() = key;
     }
 
@@ -369,7 +369,8 @@ impl Backend {
     pub(crate) fn record_check(&self, check: LastCheck) -> bool {
         self.counters.checks.fetch_add(1, Relaxed);
         if check.passed {
-            self.is_concurrent.store(check.is_concurrent, Relaxed);
+            self.answers_checks_while_busy
+                .store(check.answers_checks_while_busy, Relaxed);
         } else {
             self.counters.checks_failed.fetch_add(1, Relaxed);
         }
@@ -486,7 +487,7 @@ mod tests {
             latency: Duration::ZERO,
             finished_at: Instant::now(),
             has_response: false,
-            is_concurrent: false,
+            answers_checks_while_busy: false,
             term_id: None,
         }
     }

@@ -321,7 +321,7 @@ impl Balancer {
     #[must_use]
     pub fn listen_addr(&self, kind: Kind) -> Option<SocketAddr> {
         self.stats
-            .pools()
+            .listeners()
             .iter()
             .find(|entry| entry.pool.kind == kind)
             .map(|entry| entry.listen)

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const REQUESTS_PER_RETRY: u64 = 5;
 /// The largest burst of retries. A backend that dies can have this many requests in flight, and
 /// each of them needs a retry.
-const SAVED_MAX: u64 = 4096;
-const TOKENS_MAX: u64 = SAVED_MAX * REQUESTS_PER_RETRY;
+const RETRY_BURST_MAX: u64 = 4096;
+const TOKENS_MAX: u64 = RETRY_BURST_MAX * REQUESTS_PER_RETRY;
 
 /// Allows a retry for every few requests.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ mod tests {
                 .take_while(|is_allowed| *is_allowed)
                 .count()
         };
-        assert_eq!(withdraw_all(&budget), SAVED_MAX as usize);
+        assert_eq!(withdraw_all(&budget), RETRY_BURST_MAX as usize);
 
         for _ in 0..52 {
             budget.deposit();

@@ -36,7 +36,7 @@ pub(crate) enum ProxyError {
     /// There is no such file: not executed.
     NoFile,
     /// The request would change a file: not executed.
-    NotAllowed,
+    FileMethodNotAllowed,
     /// The request's target or host is invalid: not executed.
     BadTarget,
     /// A backend could interpret the path as that of another route: not executed.
@@ -48,9 +48,9 @@ pub(crate) enum ProxyError {
     /// The request body is malformed or ends early: the outcome is unknown.
     BadBody,
     /// The request body has a transfer coding that cannot be passed on.
-    Coding,
+    UnsupportedTransferCoding,
     /// gRPC for a service that speaks only HTTP/1.1.
-    NoGrpc,
+    GrpcToHttp1Service,
     /// gRPC over HTTP/1.
     GrpcOverHttp1,
 }
@@ -100,14 +100,14 @@ impl ProxyError {
             ProxyError::Timeout => "timed_out",
             ProxyError::Full => "too_many_requests",
             ProxyError::NoRoute | ProxyError::NoFile => "not_found",
-            ProxyError::NotAllowed | ProxyError::Connect => "method_not_allowed",
+            ProxyError::FileMethodNotAllowed | ProxyError::Connect => "method_not_allowed",
             ProxyError::BadTarget | ProxyError::AmbiguousPath | ProxyError::BadBody => {
                 "bad_request"
             }
             ProxyError::Loop => "loop_detected",
-            ProxyError::Coding | ProxyError::NoGrpc | ProxyError::GrpcOverHttp1 => {
-                "unsupported_protocol"
-            }
+            ProxyError::UnsupportedTransferCoding
+            | ProxyError::GrpcToHttp1Service
+            | ProxyError::GrpcOverHttp1 => "unsupported_protocol",
         }
     }
 
@@ -184,7 +184,7 @@ impl ProxyError {
                 "not_executed",
                 "there is no such file",
             ),
-            (ProxyError::NotAllowed, _) => row(
+            (ProxyError::FileMethodNotAllowed, _) => row(
                 Http::METHOD_NOT_ALLOWED,
                 Code::Unimplemented,
                 "not_executed",
@@ -220,13 +220,13 @@ impl ProxyError {
                 "unknown",
                 "the body is malformed or incomplete: a backend may have received its beginning",
             ),
-            (ProxyError::Coding, _) => row(
+            (ProxyError::UnsupportedTransferCoding, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",
                 "the only Transfer-Encoding is chunked",
             ),
-            (ProxyError::NoGrpc, _) => row(
+            (ProxyError::GrpcToHttp1Service, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",

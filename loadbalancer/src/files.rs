@@ -61,11 +61,11 @@ impl Files {
     /// Serves a file. In place of a folder, that is its `index.html`.
     ///
     /// # Errors
-    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::NotAllowed`] for methods
+    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::FileMethodNotAllowed`] for methods
     /// other than GET and HEAD.
     pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, ProxyError> {
         if parts.method != Method::GET && parts.method != Method::HEAD {
-            return Err(ProxyError::NotAllowed);
+            return Err(ProxyError::FileMethodNotAllowed);
         }
         if self.path.strip_route_prefix(parts.uri.path()) == Some("") {
             // The request is for the folder itself, without a slash at the end. Relative links in

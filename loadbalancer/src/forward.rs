@@ -51,7 +51,11 @@ pub(crate) fn reject_unsupported(
         return Some(error_response(ProxyError::Connect, kind, format));
     }
     if headers::has_unsupported_transfer_coding(&parts.headers) {
-        return Some(error_response(ProxyError::Coding, kind, format));
+        return Some(error_response(
+            ProxyError::UnsupportedTransferCoding,
+            kind,
+            format,
+        ));
     }
     if format == ErrorFormat::Grpc && parts.version != Version::HTTP_2 {
         return Some(error_response(
@@ -132,7 +136,7 @@ impl Delivery<'_> {
                 && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http)
             {
                 if self.error == ProxyError::NotExecuted {
-                    self.error = ProxyError::NoGrpc;
+                    self.error = ProxyError::GrpcToHttp1Service;
                 }
                 continue;
             }
@@ -186,8 +190,9 @@ impl Delivery<'_> {
         // A request that is safe to repeat can leave a frozen backend for another one. gRPC does
         // not need this, because pings close its connections. Missed health checks prove a freeze
         // only if the backend is concurrent, which means that it answers them during slow requests.
-        let may_abandon =
-            self.may_execute_again() && !self.request.is_grpc && backend.is_concurrent();
+        let may_abandon = self.may_execute_again()
+            && !self.request.is_grpc
+            && backend.answers_checks_while_busy();
 
         let result = tokio::select! {
             biased;

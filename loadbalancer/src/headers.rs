@@ -55,7 +55,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
             headers.remove(CONTENT_LENGTH);
         }
         if name == CONNECTION {
-            let listed: Vec<HeaderName> = tokens(headers, &CONNECTION)
+            let listed: Vec<HeaderName> = comma_separated_values(headers, &CONNECTION)
                 .filter_map(|token| token.parse().ok())
                 .collect();
             for name in listed {
@@ -129,7 +129,7 @@ pub(crate) fn is_event_source(parts: &Parts) -> bool {
 }
 
 /// The elements of a comma-separated list.
-pub(crate) fn tokens<'a>(
+pub(crate) fn comma_separated_values<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -145,7 +145,7 @@ pub(crate) fn tokens<'a>(
 /// Whether a comma-separated list has this element.
 #[must_use]
 pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, expected: &str) -> bool {
-    tokens(headers, name).any(|token| token.eq_ignore_ascii_case(expected))
+    comma_separated_values(headers, name).any(|token| token.eq_ignore_ascii_case(expected))
 }
 
 /// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the
@@ -288,7 +288,7 @@ impl ForwardedRequest<'_> {
         let original = &self.parts.headers;
         // `keep-alive` is removed in any case. Leaving it out keeps this set empty for most
         // requests.
-        let connection_options: HashSet<HeaderName> = tokens(original, &CONNECTION)
+        let connection_options: HashSet<HeaderName> = comma_separated_values(original, &CONNECTION)
             .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
             .filter_map(|option| option.parse().ok())
             .collect();

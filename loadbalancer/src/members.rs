@@ -105,7 +105,7 @@ fn usable_urls(urls: &[String]) -> Vec<Seed> {
 /// only if the seeds use them too, because then everything runs on one machine. Otherwise they
 /// would lead back to the balancer's own container.
 #[must_use]
-pub(crate) fn is_reachable(
+pub(crate) fn can_be_member_addr(
     addr: SocketAddr,
     seeds_on_loopback: bool,
     listen_addrs: &[SocketAddr],
@@ -166,7 +166,7 @@ mod tests {
             ("10.1.1.2:2379", false, true),
         ] {
             assert_eq!(
-                is_reachable(addr.parse().unwrap(), seeds_on_loopback, &listen_addrs),
+                can_be_member_addr(addr.parse().unwrap(), seeds_on_loopback, &listen_addrs),
                 expected,
                 "{addr}"
             );

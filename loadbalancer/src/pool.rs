@@ -434,7 +434,7 @@ mod tests {
                     latency: Duration::ZERO,
                     finished_at: Instant::now(),
                     has_response: true,
-                    is_concurrent: false,
+                    answers_checks_while_busy: false,
                     term_id: None,
                 };
                 backend.record_check(check);

@@ -23,7 +23,7 @@ pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 
 /// The most bytes that are buffered for all requests together. Beyond this limit, requests are not
 /// retried.
-const KEPT_BYTES_MAX: usize = 128 << 20;
+const TOTAL_BUFFERED_BYTES_MAX: usize = 128 << 20;
 static TOTAL_BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Smaller parts are copied, because sharing one would keep its whole read buffer, of at least this
 /// size, in memory. The first part of a body is always shared.
@@ -223,7 +223,8 @@ impl<B> ReplayState<B> {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.buffered_bytes += bytes;
         let total_buffered_bytes = TOTAL_BUFFERED_BYTES.fetch_add(bytes, Relaxed) + bytes;
-        if self.buffered_bytes > REPLAY_BYTES_MAX || total_buffered_bytes > KEPT_BYTES_MAX {
+        if self.buffered_bytes > REPLAY_BYTES_MAX || total_buffered_bytes > TOTAL_BUFFERED_BYTES_MAX
+        {
             self.is_replayable = false;
             self.clear_frames();
         }

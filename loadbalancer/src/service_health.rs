@@ -44,7 +44,7 @@ impl ServiceHealth {
                 .map(|route| route.pool);
             for pool in pools.chain([Arc::clone(default_pool)]) {
                 for backend in pool.backends().iter() {
-                    if let Some(key) = backend.announcement() {
+                    if let Some(key) = backend.announcement_key() {
                         let (state, _since) = backend.state();
                         states
                             .entry(hash_announcement_key(&key))

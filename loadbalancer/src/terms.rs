@@ -225,7 +225,7 @@ mod tests {
                 latency: Duration::ZERO,
                 finished_at,
                 has_response: !word.ends_with('-'),
-                is_concurrent: false,
+                answers_checks_while_busy: false,
                 term_id: word[1..2].parse().ok(),
             };
 

@@ -109,7 +109,9 @@ impl LogFile {
         *file = open_for_append(&self.path)?;
         // A running node creates files that only its user can read, but a collector may be another
         // user. Some mounts refuse to change modes, which is no error here.
-        kv_process::private::ignore_refusal(file.set_permissions(metadata.permissions()))?;
+        kv_process::private::ignore_metadata_change_denied(
+            file.set_permissions(metadata.permissions()),
+        )?;
 
         self.remove_old_backups(rotation, now)
     }

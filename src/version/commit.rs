@@ -83,7 +83,7 @@ mod tests {
     fn create_repository() -> Option<TempDir> {
         let need = quorate_needs::Need {
             what: "git",
-            cure: "install the Debian package git",
+            how_to_get: "install the Debian package git",
         };
         if !need.is_met(Command::new("git").arg("--version").output().is_ok()) {
             return None;

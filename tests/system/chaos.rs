@@ -157,7 +157,7 @@ fn partitioned_leader_loses_no_writes() {
     let dir = tempfile::tempdir().unwrap();
     let need = Need {
         what: "network namespaces and nft",
-        cure: "install the Debian packages iproute2 and nftables, and run as root or allow user namespaces",
+        how_to_get: "install the Debian packages iproute2 and nftables, and run as root or allow user namespaces",
     };
     let mut probe = Command::new("unshare");
     probe.args(["--net", "--mount"]);
@@ -184,7 +184,7 @@ fn a_node_whose_disk_was_full_recovers_automatically() {
     let is_root = rustix::process::geteuid().is_root();
     let need = Need {
         what: "root and a loop device",
-        cure: "run as root, outside of containers",
+        how_to_get: "run as root, outside of containers",
     };
     if !need.is_met(is_root && has_loop_device) {
         return;

@@ -26,7 +26,7 @@ fn git(dir: &Path, line: &str) -> String {
 fn create_repository(files: &[&str]) -> Option<TempDir> {
     let need = Need {
         what: "Git",
-        cure: "install the Debian package git",
+        how_to_get: "install the Debian package git",
     };
     if !need.is_met(Command::new("git").arg("--version").output().is_ok()) {
         return None;

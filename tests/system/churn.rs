@@ -61,7 +61,7 @@ impl TestCluster {
             .flags(flags)
             .prepare();
         for node in &mut cluster.nodes[..INITIAL_MEMBER_COUNT] {
-            node.start_again();
+            node.start_or_restart();
         }
 
         let mut fixture = TestCluster {
@@ -77,7 +77,7 @@ impl TestCluster {
     async fn wait_until_settled(&mut self) {
         let wait = Wait::new("the cluster settles", SETTLE_TIMEOUT);
         while let Err(reason) = self.check_settled().await {
-            self.cluster.check();
+            self.cluster.assert_no_unexpected_exit();
             wait.pause(reason).await.unwrap();
         }
     }
@@ -139,7 +139,7 @@ impl TestCluster {
 
     async fn apply_change(&mut self, change: Change, index: usize) {
         match change {
-            Change::Join => self.cluster.nodes[index].start_again(),
+            Change::Join => self.cluster.nodes[index].start_or_restart(),
             Change::Remove => {
                 let linearizable = true;
                 let members = self.client.member_list(linearizable).await.unwrap().members;
@@ -156,12 +156,12 @@ impl TestCluster {
             }
             Change::Restart => {
                 self.cluster.nodes[index].kill();
-                self.cluster.nodes[index].start_again();
+                self.cluster.nodes[index].start_or_restart();
             }
             Change::Wipe => {
                 self.cluster.nodes[index].kill();
                 self.cluster.wipe(index);
-                self.cluster.nodes[index].start_again();
+                self.cluster.nodes[index].start_or_restart();
             }
             Change::Die => {
                 self.cluster.nodes[index].kill();

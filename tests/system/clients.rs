@@ -48,7 +48,7 @@ pub(crate) fn install_pypi_package(package: &str) -> Option<PathBuf> {
             .status();
         let need = Need {
             what: "a client library from PyPI",
-            cure: "install the Debian package python3-pip, and connect to the network",
+            how_to_get: "install the Debian package python3-pip, and connect to the network",
         };
         if !need.is_met(pip.is_ok_and(|status| status.success())) {
             return None;

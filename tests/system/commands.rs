@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_harness::{
-    Execute, Process, System, clear_umask, eventually, open_to_others, quorate, quorate_path,
+    Execute, Process, System, clear_umask, eventually, list_accessible_to_others, quorate,
+    quorate_path,
 };
 
 /// A command for `line`, whose first word is the name under which the program is called.
@@ -139,7 +140,7 @@ async fn restore_prints_a_command_that_starts_the_node() {
     let url = &command[command.find(flag).unwrap() + flag.len()..];
     let url = url.split_whitespace().next().unwrap();
     let greeting = eventually("the restored node serves", || {
-        node.check();
+        node.assert_no_unexpected_exit();
         let greeting = run_quorate_in(
             dir.path(),
             &["get", "greeting", "--print-value-only", "--endpoints", url],
@@ -156,7 +157,10 @@ async fn restore_prints_a_command_that_starts_the_node() {
     node.kill();
     // No file is accessible to other users.
     for name in ["backup.db", data_dir_name] {
-        assert_eq!(open_to_others(&dir.path().join(name)), [] as [&Path; 0]);
+        assert_eq!(
+            list_accessible_to_others(&dir.path().join(name)),
+            [] as [&Path; 0]
+        );
     }
 }
 

@@ -19,7 +19,7 @@ use kv_proto::etcdserverpb::{
     alarm_request::AlarmAction, request_op::Request as Op,
 };
 use quorate_browser::Browser;
-use quorate_harness::{DEADLINE, Launcher, eventually, free_ports, put, put_request};
+use quorate_harness::{DEADLINE, Launcher, eventually, put, put_request, reserve_ports};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -118,7 +118,7 @@ impl ConsoleFixture {
 
     async fn open_with_flags(with_tour: bool, flags: &[&str]) -> ConsoleFixture {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), flags);
+        let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), flags);
         let line = demo.wait_for_line(&["see the cluster"]).await;
         demo.wait_for_line(&["Ctrl-C"]).await;
 
@@ -259,7 +259,7 @@ async fn save_screenshot(browser: &Browser, name: &str) {
 /// A user kills the leader with a click, follows the tour, and cuts a node off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_and_a_partition_can_be_watched() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -403,7 +403,7 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
 /// without help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn console_fails_over_from_a_hung_node() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -436,7 +436,7 @@ async fn console_fails_over_from_a_hung_node() {
 /// text.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tour_needs_no_scrolling_and_stays_finished() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -513,7 +513,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
 /// is about 0.5 ms on an idle machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seven_nodes_are_drawn_and_charts_have_gaps() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -531,11 +531,11 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     })
     .await;
 
-    let before_ms = browser.script_ms().await;
+    let before_ms = browser.script_cpu_time_ms().await;
     let is_drawn = browser
         .run(&DRAW_FRAMES.replace("FRAMES", &FRAME_COUNT.to_string()))
         .await;
-    let frame_ms = (browser.script_ms().await - before_ms) / f64::from(FRAME_COUNT);
+    let frame_ms = (browser.script_cpu_time_ms().await - before_ms) / f64::from(FRAME_COUNT);
     println!("drawing seven nodes takes {frame_ms:.2} ms");
     assert_eq!(is_drawn, json!(true), "the page shows old figures");
 
@@ -580,7 +580,7 @@ async fn write_keys_in_folders(client: &Client, count: usize) {
 /// Markup in keys and values is shown as text, and a large folder is listed in parts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_can_be_browsed_and_changed() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -769,7 +769,7 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
 /// A folder that was deleted by mistake comes back after a preview, and so does an old value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_folder_and_an_old_value_can_be_restored() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -836,7 +836,7 @@ async fn enable_auth(client: &Client, administrators: &[&str], others: &[&str]) 
 /// One user deletes a large folder. Another finds out who and when, and undoes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -911,7 +911,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
 /// that report, because each refusal would add a line to the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_administrators_see_who_loads_the_store() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -958,7 +958,7 @@ async fn only_administrators_see_who_loads_the_store() {
 /// Tables show a limited number of rows, the search finds the rest, and menus work by keyboard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_have_a_search_and_menus() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -1010,7 +1010,7 @@ async fn tables_have_a_search_and_menus() {
 /// Everything that a click changes can also be changed from a shell, and the page says how.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn buttons_and_problems_come_with_commands() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -1155,7 +1155,7 @@ async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
 /// With users, the page asks for a login, and shows what that user may see.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn console_requires_login_when_auth_is_enabled() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -1183,7 +1183,7 @@ async fn console_requires_login_when_auth_is_enabled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_user_sees_how_to_recover_without_a_leader() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::{
     PutRequest, RequestOp, request_op::Request as Op,
 };
 use quorate_browser::Browser;
-use quorate_harness::{Process, eventually, put_request, single_node};
+use quorate_harness::{Process, eventually, put_request, start_single_node};
 use serde_json::{Value, json};
 
 use crate::console::type_into;
@@ -42,7 +42,7 @@ struct ServicesPage {
 impl ServicesPage {
     async fn open() -> ServicesPage {
         let dir = tempfile::tempdir().unwrap();
-        let (node, client) = single_node(dir.path()).await;
+        let (node, client) = start_single_node(dir.path()).await;
         let address = eventually("the node's URL", || async {
             let linearizable = true;
             let mut members = client.member_list(linearizable).await.unwrap().members;
@@ -245,7 +245,7 @@ async fn check_invalid_announcements(page: &ServicesPage) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announcements_are_shown_as_they_come_and_go() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -291,7 +291,7 @@ async fn enable_auth_with_restricted_user(client: &Client) {
 /// read only that service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

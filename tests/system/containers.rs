@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config};
 use quorate_harness::{
-    Browser, Execute, Load, Outcome, StateHash, eventually, free_ports, programs, quorate_path,
+    Browser, Execute, Load, Outcome, StateHash, eventually, programs, quorate_path, reserve_ports,
 };
 use quorate_needs::Need;
 use serde_json::{Value, json};
@@ -160,7 +160,7 @@ impl ComposeProject {
     ) -> Option<ComposeProject> {
         let need = Need {
             what: "Docker with Compose",
-            cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
+            how_to_get: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
         let compose = compose
             .preferred_command()
@@ -182,7 +182,7 @@ impl ComposeProject {
             name,
             image,
             compose,
-            http_port: free_ports(3),
+            http_port: reserve_ports(3),
             reap_after: REAP_AFTER,
             _lock: lock_file,
         };

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use quorate_harness::{
-    Browser, DEADLINE, Execute, Load, Outcome, clear_umask, eventually, free_ports, open_to_all,
-    open_to_others, quorate, quorate_dir, quorate_path,
+    Browser, DEADLINE, Execute, Load, Outcome, clear_umask, eventually, list_accessible_to_others,
+    open_to_all, quorate, quorate_dir, quorate_path, reserve_ports,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -152,7 +152,7 @@ async fn wait_for_all_to_exit(dir: &Path, base_port: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_child_is_reported_and_restarted_and_shutdown_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &["--ephemeral"]);
+    let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), &["--ephemeral"]);
     demo.wait_until_ready().await;
     assert_eq!(
         demo_pids(dir.path(), demo.base_port).len(),
@@ -188,7 +188,7 @@ async fn data_persists_after_the_demo_is_killed() {
     // Sets the umask to 0, so that only the demo itself can restrict access to its files.
     clear_umask();
     let dir = tempfile::tempdir().unwrap();
-    let base_port = free_ports(PORT_COUNT);
+    let base_port = reserve_ports(PORT_COUNT);
     let mut demo = Demo::start(dir.path(), base_port, &[]);
     demo.wait_until_ready().await;
     assert_eq!(demo.browser().register("Ada").await, Outcome::Registered);
@@ -217,7 +217,7 @@ async fn data_persists_after_the_demo_is_killed() {
 
     let data = dir.path().join("quorate-data");
     // No file is accessible to other users.
-    assert_eq!(open_to_others(&data), [] as [&Path; 0]);
+    assert_eq!(list_accessible_to_others(&data), [] as [&Path; 0]);
     // Earlier releases did not restrict access, so the demo must correct the permissions.
     open_to_all(&data);
     let mut demo = Demo::start(dir.path(), base_port, &[]);
@@ -227,14 +227,14 @@ async fn data_persists_after_the_demo_is_killed() {
     demo.signal(Signal::INT);
     demo.wait_for_line(&["data is kept"]).await;
     assert!(demo.wait_for_exit().await.success());
-    assert_eq!(open_to_others(&data), [] as [&Path; 0]);
+    assert_eq!(list_accessible_to_others(&data), [] as [&Path; 0]);
     wait_for_all_to_exit(dir.path(), base_port).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_added_in_the_console_persist_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    let base_port = free_ports(PORT_COUNT);
+    let base_port = reserve_ports(PORT_COUNT);
     let origin = format!("http://127.0.0.1:{base_port}");
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let wait_for_five_voters = || {
@@ -284,7 +284,7 @@ async fn nodes_added_in_the_console_persist_across_restarts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_demo_serves_clients_and_requires_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let base_port = free_ports(PORT_COUNT);
+    let base_port = reserve_ports(PORT_COUNT);
     let mut demo = Demo::start(dir.path(), base_port, &["--tls"]);
     demo.wait_until_ready().await;
     // This panics unless the demo has found out which node is the leader.
@@ -338,7 +338,7 @@ async fn tls_demo_serves_clients_and_requires_certificates() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_demo_can_be_broken() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &[]);
+    let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), &[]);
     demo.wait_until_ready().await;
     let chaos = |arguments: &str| {
         let mut command = quorate();
@@ -383,7 +383,7 @@ async fn a_running_demo_can_be_broken() {
 #[tokio::test]
 async fn taken_ports_are_reported_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
-    let base_port = free_ports(PORT_COUNT);
+    let base_port = reserve_ports(PORT_COUNT);
     let browser_port = base_port + 1;
     let n2_peer_port = base_port + 21;
     let listeners: Vec<TcpListener> = [browser_port, n2_peer_port]
@@ -435,7 +435,7 @@ fn node_logs(dir: &Path) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_write_through_the_balancer() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &["--ephemeral"]);
+    let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), &["--ephemeral"]);
     demo.wait_until_ready().await;
 
     let load = Load::start(&format!("127.0.0.1:{}", demo.base_port), CLIENTS);

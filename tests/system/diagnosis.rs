@@ -6,8 +6,8 @@ use std::process::Command;
 
 use quorate_browser::Browser;
 use quorate_harness::{
-    Cluster, Execute, Launcher, Load, Process, System, eventually, free_ports, quorate,
-    quorate_path, single_node,
+    Cluster, Execute, Launcher, Load, Process, System, eventually, quorate, quorate_path,
+    reserve_ports, start_single_node,
 };
 use serde_json::{Value, json};
 
@@ -85,7 +85,7 @@ async fn wiped_majority_is_reported_as_lost_data() {
     cluster.nodes[2].kill();
     for index in [1, 2] {
         cluster.wipe(index);
-        cluster.nodes[index].start_again();
+        cluster.nodes[index].start_or_restart();
     }
 
     let printed = wait_for_status(
@@ -116,7 +116,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     .await;
 
     // Nothing listens on the second endpoint.
-    let endpoints_with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
+    let endpoints_with_typo = format!("{url},127.0.0.1:{}", reserve_ports(1));
     wait_for_text(&["connection refused [endpoint-fails]"], async || {
         run_client(cluster.dir(), &endpoints_with_typo, "status").await
     })
@@ -172,7 +172,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
 
     // Remove `--max-txn-ops`, so that the settings no longer differ.
     cluster.nodes[2].program().arguments.pop();
-    cluster.nodes[2].start_again();
+    cluster.nodes[2].start_or_restart();
     wait_for_text(
         &[r#"quorate_findings{code="member-down",culprit="n3"} 0"#],
         metrics,
@@ -194,7 +194,7 @@ async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
     command.args(["-c", script, quorate_path()]);
     command.current_dir(dir).run_async().await.assert_success();
 
-    let first_port = free_ports(3);
+    let first_port = reserve_ports(3);
     let client_port = first_port;
     let peer_port = first_port + 1;
     let metrics_port = first_port + 2;
@@ -208,7 +208,7 @@ async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
         .map(|flag| flag.replace("DIR", dir.to_str().unwrap()));
 
     let mut node = Process::start("n1", dir, flags);
-    node.until_ok(&format!("http://127.0.0.1:{metrics_port}/readyz"))
+    node.wait_until_url_succeeds(&format!("http://127.0.0.1:{metrics_port}/readyz"))
         .await;
     (node, [client_port, peer_port, metrics_port])
 }
@@ -241,7 +241,7 @@ async fn expiring_certificate_and_client_on_peer_port_are_reported() {
 async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
     let cluster = Launcher::new(1).start().await;
     let url = &cluster.members[0].client_url;
-    let unused_port = free_ports(1);
+    let unused_port = reserve_ports(1);
     // Nothing listens on the first peer URL, and the second one is the client URL of n1.
     let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused_port},{url}");
     let added = run_client(cluster.dir(), url, &add).await;
@@ -258,7 +258,7 @@ async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_via_a_client_port_is_reported() {
     let cluster = Launcher::new(1).start().await;
-    let first_port = free_ports(2);
+    let first_port = reserve_ports(2);
     let url = format!("http://127.0.0.1:{first_port}");
     let flags = vec![
         "node".to_owned(),
@@ -281,7 +281,7 @@ async fn joining_via_a_client_port_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permission_error_names_the_permission_and_the_grant_command() {
     let dir = tempfile::tempdir().unwrap();
-    let (_node, client) = single_node(dir.path()).await;
+    let (_node, client) = start_single_node(dir.path()).await;
     let url = eventually("the node's URL", || async {
         let linearizable = true;
         let mut members = client.member_list(linearizable).await.unwrap().members;
@@ -355,7 +355,7 @@ async fn wait_for_fault_labels(browser: &Browser, labels: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_draws_a_broken_link_and_a_slow_disk() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -393,7 +393,7 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_of_a_balancer_shows_the_health_of_services() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -402,7 +402,7 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     // Announce a third web app, at a port on which nothing listens.
     let announcement = format!(
         r#"put services/webapp/gone {{"address":"127.0.0.1:{}"}}"#,
-        free_ports(1)
+        reserve_ports(1)
     );
     let endpoint = system.kv_address();
     wait_for_text(&["OK"], async || {

@@ -1,7 +1,7 @@
 //! The client library's typed documents, on a real node.
 
 use kv_client::{Document, DocumentError, Documents};
-use quorate_harness::{put, single_node};
+use quorate_harness::{put, start_single_node};
 use serde::{Deserialize, Serialize};
 
 const FROM_START: Option<&str> = None;
@@ -31,7 +31,7 @@ fn names(documents: &[Document<Product>]) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_document_updates_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let (_node, client) = single_node(dir.path()).await;
+    let (_node, client) = start_single_node(dir.path()).await;
     let products: Documents<Product> = Documents::new(&client, "products/");
 
     assert!(products.get("hat").await.unwrap().is_none());
@@ -80,7 +80,7 @@ async fn stale_document_updates_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documents_are_listed_in_pages() {
     let dir = tempfile::tempdir().unwrap();
-    let (_node, client) = single_node(dir.path()).await;
+    let (_node, client) = start_single_node(dir.path()).await;
     let products: Documents<Product> = Documents::new(&client, "products/");
     for name in ["b", "a", "a/1", "c"] {
         products.create(name, product(name, 1)).await.unwrap();

@@ -59,7 +59,7 @@ async fn killed_leader_is_detected_before_the_election_timeout_but_paused_one_is
         "the others waited for the election timeout"
     );
 
-    cluster.nodes[killed_index].start_again();
+    cluster.nodes[killed_index].start_or_restart();
     let (_, is_detected_early) =
         force_failover(&mut cluster, |leader| leader.signal(Signal::STOP)).await;
     assert!(

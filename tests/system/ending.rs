@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_harness::{
-    DEADLINE, Execute, Load, Process, System, client_command, eventually, free_ports, quorate,
-    quorate_path,
+    DEADLINE, Execute, Load, Process, System, client_command, eventually, quorate, quorate_path,
+    reserve_ports,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -103,7 +103,7 @@ async fn help_and_completion_succeed_with_closed_stdout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_keep_running_when_their_log_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
-    let first_port = free_ports(6);
+    let first_port = reserve_ports(6);
     let [client, peer, kv, http, stats, web] =
         [0, 1, 2, 3, 4, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset));
     let data = dir.path().join("data").display().to_string();
@@ -245,7 +245,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
     for offset_from_leader in [0, 1, 0, 2] {
         let index = (system.cluster.leader().await + offset_from_leader) % 3;
         stop_and_check_log(&mut system.cluster.nodes[index]).await;
-        system.cluster.nodes[index].start_again();
+        system.cluster.nodes[index].start_or_restart();
         system.ready().await;
     }
     load.stop().await;

@@ -44,7 +44,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
         .joining(initial_members)
         .flags(["--snapshot-count=10"])
         .prepare();
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     cluster.ready().await;
     let client = cluster.client_of([0]);
     let store = cluster.members[0].data_dir.join("store");
@@ -77,7 +77,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     assert!(!any_file_matches(&store, PASSWORD_PATTERN));
 
     // The second node joins now. It must receive the remaining keys, but no password.
-    cluster.nodes[1].start_again();
+    cluster.nodes[1].start_or_restart();
     cluster.ready().await;
     assert_eq!(cluster.keys_on(1, "settings/").await.len(), 200);
     cluster.kill_all();

@@ -79,7 +79,7 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
             system.cluster.nodes[leader].kill();
             // Repeat the write, to wait for a new leader before the old one is restarted.
             write_with_retries(&client, value).await;
-            system.cluster.nodes[leader].start_again();
+            system.cluster.nodes[leader].start_or_restart();
             system.ready().await;
         }
     }

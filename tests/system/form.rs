@@ -66,7 +66,7 @@ async fn wait_for_confirmation(browser: &Browser, name: &str) -> [String; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_go_through_every_host_and_node_and_are_found() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -116,7 +116,7 @@ async fn names_go_through_every_host_and_node_and_are_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -134,7 +134,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
         .await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Ada Lovelace");
 
-    system.cluster.nodes[follower].start_again();
+    system.cluster.nodes[follower].start_or_restart();
     wait_for_confirmation(&browser, "Ada Lovelace").await;
 
     // A visitor who arrives during an outage can continue typing when it ends.
@@ -144,7 +144,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
         .wait_for_text("A majority of the storage nodes")
         .await;
     type_name(&browser, "Grace").await;
-    system.cluster.nodes[follower].start_again();
+    system.cluster.nodes[follower].start_or_restart();
     browser.wait_for_element("//td[.='Ada Lovelace']").await;
     browser.type_keys(" Hopper").await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Grace Hopper");
@@ -163,7 +163,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -214,7 +214,7 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -243,7 +243,7 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn taken_name_stays_editable_and_a_lost_connection_is_shown() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

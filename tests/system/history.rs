@@ -381,7 +381,7 @@ async fn range_hint_for_two_arguments_is_shown_only_on_a_terminal() {
 #[tokio::test]
 async fn accidental_range_and_parsed_time_are_reported_on_stderr() {
     let mut cluster = Launcher::new(1).prepare();
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     cluster.ready().await;
     let url = cluster.urls().remove(0);
     let cli = Cli::new(&url, ANONYMOUS);

@@ -15,7 +15,9 @@ use std::process::Command;
 
 use clap::Args;
 use kv_node::cli::like_etcd::rewrite;
-use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
+use quorate_harness::{
+    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+};
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
 
@@ -130,7 +132,7 @@ async fn systemd_unit_starts_a_node_and_receives_notifications() {
 
     let notify_socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let client = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", port + 1);
     let script = format!(
@@ -164,7 +166,7 @@ async fn a_notification_reaches_an_abstract_socket() {
     use std::os::{linux::net::SocketAddrExt, unix::net::SocketAddr};
 
     let dir = tempfile::tempdir().unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let name = format!("quorate-test-{port}");
     let notify_socket =
         UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
@@ -194,7 +196,7 @@ async fn kubeadm_static_pod_starts_and_passes_its_probes() {
         .run()
         .assert_success();
 
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let [client, peer, metrics] =
         [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
     let script = format!(
@@ -238,7 +240,7 @@ async fn bitnami_chart_variables_start_a_cluster() {
     std::fs::write(dir.path().join("jwt-token.pem"), key.serialize_pem()).unwrap();
 
     // Three ports for clients, followed by three for peers.
-    let port = free_ports(6);
+    let port = reserve_ports(6);
     let url = |index| format!("http://127.0.0.1:{}", port + index);
     let cluster = format!("etcd-0={},etcd-1={},etcd-2={}", url(3), url(4), url(5));
     let mut members = [0, 1, 2].map(|index| {
@@ -309,7 +311,7 @@ fn check_readiness(socket: &Path) -> Result<(), String> {
 async fn members_with_auto_tls_serve_on_a_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     // Two ports for clients, followed by two for peers.
-    let port = free_ports(4);
+    let port = reserve_ports(4);
     let url = |offset| format!("https://127.0.0.1:{}", port + offset);
     let cluster = format!("a={},b={}", url(2), url(3));
     let start = |name: &str, client: String, peer: String| {
@@ -341,7 +343,7 @@ async fn members_with_auto_tls_serve_on_a_unix_socket() {
     // removes it.
     node_a.kill();
     assert!(socket.exists());
-    node_a.start_again();
+    node_a.start_or_restart();
     eventually("a.sock after a crash", is_ready).await;
     assert!(node_a.terminate(DEADLINE).await.success());
     assert!(!socket.exists());

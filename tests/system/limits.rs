@@ -14,7 +14,7 @@ use kv_proto::etcdserverpb::{
     PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
 use quorate_harness::{
-    Attacker, Process, System, eventually, free_ports, grpc_frame, put_request, quorate_path,
+    Attacker, Process, System, eventually, grpc_frame, put_request, quorate_path, reserve_ports,
 };
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -168,7 +168,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
         );
     }
 
-    let (status, create_response) = idle_watch.answer().await;
+    let (status, create_response) = idle_watch.wait_for_status_or_data().await;
     assert!(
         create_response.len() > GRPC_PREFIX_BYTES,
         "the watch on the connection no longer works: {status}"
@@ -194,7 +194,7 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
                 // The read's timeout must not include the time to create the earlier watches.
                 let last_watch =
                     attacker.call(WATCH, watch_frame("nothing", FROM_NOW), NO_METADATA);
-                let (error, _) = last_watch.await.answer().await;
+                let (error, _) = last_watch.await.wait_for_status_or_data().await;
                 assert_eq!(error, "", "{address}");
 
                 assert_eq!(
@@ -230,7 +230,7 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
 async fn probe_read_error(client: &mut Attacker) -> String {
     let mut read = client.call(RANGE, range_frame("small"), NO_METADATA).await;
     read.end();
-    let (error, _) = read.answer().await;
+    let (error, _) = read.wait_for_status_or_data().await;
     error
 }
 
@@ -311,7 +311,7 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
 
     // The node must time out each incomplete put with status 4, DEADLINE_EXCEEDED.
     for put in puts {
-        let (status, _) = put.answer().await;
+        let (status, _) = put.wait_for_status_or_data().await;
         assert_eq!(status, "4 the%20request%20did%20not%20arrive%20in%20time");
     }
     println!(
@@ -324,8 +324,8 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
-    let client_port = free_ports(2);
-    let peer_port = free_ports(2) + 1;
+    let client_port = reserve_ports(2);
+    let peer_port = reserve_ports(2) + 1;
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let args = [
         "-c",
@@ -370,7 +370,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
     }
     let new_client = long_timeout_client(url(client_port));
     assert_served(&new_client, "with 2,400 silent connections").await;
-    let is_running = node.check();
+    let is_running = node.assert_no_unexpected_exit();
     assert!(is_running);
     println!(
         "{:?} for 100 large puts\n{}",

@@ -34,7 +34,7 @@ async fn register_and_expect_event(browser: &Browser, listeners: &mut [Listener]
 /// Waits until the balancer has discovered exactly `count` web apps, and all of them are usable.
 async fn wait_for_web_apps(system: &System, count: usize) {
     eventually(&format!("{count} web apps"), || async {
-        match system.web_apps().await? {
+        match system.web_app_counts().await? {
             (discovered, usable) if discovered == count && usable == count as u64 => Ok(()),
             (discovered, usable) => Err(format!("{usable} of {discovered} usable")),
         }
@@ -67,7 +67,7 @@ async fn open_pages_show_every_name_once_despite_node_and_web_app_failures() {
     register_and_expect_event(&browser, &mut pages, "Frances").await;
 
     // A new web app is discovered automatically.
-    system.web[0].start_again();
+    system.web[0].start_or_restart();
     wait_for_web_apps(&system, 2).await;
     register_and_expect_event(&browser, &mut pages, "Katherine").await;
 }

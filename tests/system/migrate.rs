@@ -139,7 +139,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         // The second attempt follows etcd until another command has performed the cutover.
         let mut second_attempt =
             Process::start("second", dir.path(), migrate_args(&etcd, &destination));
-        second_attempt.until_logged("Following etcd").await;
+        second_attempt.wait_until_logged("Following etcd").await;
 
         // A compaction of etcd must reach the standby.
         let compaction = CompactionRequest {
@@ -227,7 +227,7 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut first_attempt =
         Process::start("migrate", dir.path(), migrate_args(&etcd, &destination));
-    first_attempt.until_logged("Following etcd").await;
+    first_attempt.wait_until_logged("Following etcd").await;
     first_attempt.kill();
 
     let deletion = DeleteRangeRequest {

@@ -114,7 +114,7 @@ async fn assert_rejects_until_quorum_returns(survivor_role: Survivor) {
     // A put with a long timeout waits, and succeeds once the quorum is restored.
     let long_timeout_client = connect(url, DEADLINE);
     let (put_result, ()) = tokio::join!(put(&long_timeout_client, "waited", ""), async {
-        system.cluster.nodes[others[0]].start_again()
+        system.cluster.nodes[others[0]].start_or_restart()
     });
     put_result.unwrap();
     assert_eq!(system.cluster.keys_on(survivor, "kept").await, ["kept"]);

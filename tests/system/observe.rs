@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Execute, Load, Process, System, client_command, eventually, free_ports};
+use quorate_harness::{Execute, Load, Process, System, client_command, eventually, reserve_ports};
 use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn read_deploy_file(name: &str) -> String {
 fn has_prometheus() -> bool {
     let need = Need {
         what: "Prometheus",
-        cure: "install the Debian package prometheus",
+        how_to_get: "install the Debian package prometheus",
     };
     need.is_met(Command::new("promtool").arg("--version").output().is_ok())
 }
@@ -78,7 +78,7 @@ impl Prometheus {
         std::fs::write(dir.path().join("prometheus.yml"), config).unwrap();
         std::fs::write(dir.path().join("rules.yml"), rules_without_delays()).unwrap();
 
-        let address = format!("127.0.0.1:{}", free_ports(1));
+        let address = format!("127.0.0.1:{}", reserve_ports(1));
         let flags = vec![
             format!(
                 "--config.file={}",

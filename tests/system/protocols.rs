@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_harness::{
-    Browser, Launcher, Process, eventually_within, free_ports, put_request, python_venv_bin,
+    Browser, Launcher, Process, eventually_within, put_request, python_venv_bin, reserve_ports,
 };
 use serde_json::json;
 
@@ -27,7 +27,7 @@ async fn services_are_reached_in_their_protocols() {
     let cluster = Launcher::new(1).start().await;
     let dir = cluster.dir();
     let node = cluster.addresses();
-    let first_port = free_ports(6);
+    let first_port = reserve_ports(6);
     // The balancer's three addresses, followed by those of the ASGI app and two gRPC servers.
     let [kv, web, stats, app, first_rpc, second_rpc] =
         std::array::from_fn(|offset| format!("127.0.0.1:{}", usize::from(first_port) + offset));

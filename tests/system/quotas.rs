@@ -50,8 +50,8 @@ async fn quotas_are_changed_and_audited_while_a_member_is_down() {
     cluster.kill_all();
     let audit_log = cluster.dir().join("audit.jsonl");
     cluster.nodes[0].add_flags([format!("--audit-log={}", audit_log.display())]);
-    cluster.nodes[0].start_again();
-    cluster.nodes[1].start_again();
+    cluster.nodes[0].start_or_restart();
+    cluster.nodes[1].start_or_restart();
     put_eventually(&cluster.client_of([0]), "jobs/1", "v").await;
 
     run("put jobs/2 v").assert_failure(1, "prefix quota exceeded");

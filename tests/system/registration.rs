@@ -157,7 +157,7 @@ async fn kill_leaders(system: &mut System, name_count: &Cell<usize>) {
         let leader = system.cluster.leader().await;
         system.cluster.nodes[leader].kill();
         wait_for_progress().await;
-        system.cluster.nodes[leader].start_again();
+        system.cluster.nodes[leader].start_or_restart();
         system.ready().await;
 
         if kills >= 2

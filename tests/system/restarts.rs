@@ -3,7 +3,9 @@
 
 mod scaling;
 
-use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
+use quorate_harness::{
+    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -18,7 +20,7 @@ impl TestHosts {
     fn new(count: u16) -> TestHosts {
         TestHosts {
             dir: tempfile::tempdir().unwrap(),
-            first_port: free_ports(2 * count),
+            first_port: reserve_ports(2 * count),
         }
     }
 
@@ -335,7 +337,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
         );
         let mut replica = hosts.start(host, &flags);
         replica
-            .until_ok(&format!("{}/livez", hosts.client_url(host)))
+            .wait_until_url_succeeds(&format!("{}/livez", hosts.client_url(host)))
             .await;
         replicas.push(replica);
     }
@@ -369,9 +371,9 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     }
     // Only hosts 0 to 2 return. `index` is the position of each in the order of the first start.
     for (host, index) in [(0, 3), (1, 4), (2, 2)] {
-        replicas[index].start_again();
+        replicas[index].start_or_restart();
         replicas[index]
-            .until_ok(&format!("{}/livez", hosts.client_url(host)))
+            .wait_until_url_succeeds(&format!("{}/livez", hosts.client_url(host)))
             .await;
     }
 

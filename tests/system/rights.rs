@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use quorate_harness::{
-    Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate,
+    Browser, Execute, Launcher, Outcome, Process, eventually, quorate, reserve_ports,
 };
 
 /// Offsets in a `PortRange`. Each balancer has three consecutive ports.
@@ -77,7 +77,7 @@ async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
 async fn wait_for_usable_backends(process: &mut Process, stats: &str, expected: (u64, u64)) {
     eventually(&format!("{} uses {expected:?}", process.name), || {
         // Panics if the process has exited.
-        process.check();
+        process.assert_no_unexpected_exit();
         async {
             match usable_backends(stats).await? {
                 actual if actual == expected => Ok(()),
@@ -107,7 +107,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     cluster.start_all();
     let node = cluster.members[0].address();
     let ports = PortRange {
-        first: free_ports(7),
+        first: reserve_ports(7),
     };
     eventually("the cluster serves", || async {
         run_as_root(node, "put a 1")
@@ -149,7 +149,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     let (nodes, web_apps) = (1, 0);
     wait_for_usable_backends(&mut anonymous, &stats, (nodes, web_apps)).await;
     anonymous
-        .until_logged("specify --user, which needs no role")
+        .wait_until_logged("specify --user, which needs no role")
         .await;
 
     // A user without permissions is enough to discover the other members. Discovering web apps

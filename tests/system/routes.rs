@@ -15,7 +15,7 @@ use kv_client::Client;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
 use quorate_harness::{
-    Browser, Cluster, Launcher, Process, eventually, free_ports, put_eventually,
+    Browser, Cluster, Launcher, Process, eventually, put_eventually, reserve_ports,
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -68,7 +68,7 @@ impl BalancerFixture {
         let mut cluster = Launcher::new(1).in_dir(dir).prepare();
         cluster.start_all();
         let node = cluster.addresses();
-        let first_port = free_ports(3);
+        let first_port = reserve_ports(3);
         let [kv, http, stats] =
             [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
 

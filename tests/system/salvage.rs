@@ -18,7 +18,7 @@ use std::{
     time::SystemTime,
 };
 
-use quorate_harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate};
+use quorate_harness::{DEADLINE, Execute, Finished, Process, quorate, reserve_ports};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -45,7 +45,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let [client_url, peer_url] =
-            [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
+            [(); 2].map(|()| format!("http://127.0.0.1:{}", reserve_ports(1)));
         Fixture {
             dir: tempfile::tempdir().unwrap(),
             client_url,
@@ -65,7 +65,8 @@ impl Fixture {
             self.peer_url
         );
         let mut node = Process::start(data_dir, self.dir.path(), shlex::split(&line).unwrap());
-        node.until_ok(&format!("{}/readyz", self.client_url)).await;
+        node.wait_until_url_succeeds(&format!("{}/readyz", self.client_url))
+            .await;
         node
     }
 

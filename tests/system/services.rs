@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use quorate_browser::Browser;
-use quorate_harness::{Process, eventually, free_ports, python_venv_bin};
+use quorate_harness::{Process, eventually, python_venv_bin, reserve_ports};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -56,7 +56,7 @@ async fn health_checks_use_the_announced_protocol_and_path() {
     };
     let dir = tempfile::tempdir().unwrap();
     let fixture = BalancerFixture::start(dir.path());
-    let first_port = free_ports(6);
+    let first_port = reserve_ports(6);
     let [
         uvicorn,
         hypercorn,
@@ -292,7 +292,7 @@ async fn every_rejection_is_listed_and_logged_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_has_a_live_row_for_each_service() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -1,19 +1,19 @@
 //! Clients that have all members as endpoints see no errors while one of them is still starting.
 //!
 //! `oracle` locates the real etcd and etcdctl. `Launcher::prepare` creates a cluster without
-//! running it, so `start_again` is also a node's first start.
+//! running it, so `start_or_restart` is also a node's first start.
 
 use std::process::Command;
 
-use quorate_harness::{Cluster, Execute, Launcher, eventually, free_ports, put};
+use quorate_harness::{Cluster, Execute, Launcher, eventually, put, reserve_ports};
 use quorate_oracle as oracle;
 
 /// Three members. The first one never catches up, because the leader cannot reach it.
 async fn start_cluster_with_unready_member() -> Cluster {
     let mut cluster = Launcher::new(3).prepare();
     let metrics_url = format!("{}/metrics", cluster.urls()[0]);
-    cluster.nodes[1].start_again();
-    cluster.nodes[2].start_again();
+    cluster.nodes[1].start_or_restart();
+    cluster.nodes[2].start_or_restart();
     cluster.ready().await;
 
     // The first node listens on a different peer port than the one it advertises.
@@ -23,10 +23,10 @@ async fn start_cluster_with_unready_member() -> Cluster {
         .iter()
         .position(|arg| arg == "--listen-peer-urls")
         .unwrap();
-    args[flag_index + 1] = format!("http://127.0.0.1:{}", free_ports(1));
+    args[flag_index + 1] = format!("http://127.0.0.1:{}", reserve_ports(1));
 
-    unready_node.start_again();
-    unready_node.until_ok(&metrics_url).await;
+    unready_node.start_or_restart();
+    unready_node.wait_until_url_succeeds(&metrics_url).await;
     cluster
 }
 
@@ -118,8 +118,8 @@ async fn wildcard_address_accepts_ipv6_by_default_and_etcds_ready_line_is_logged
             .unwrap();
         args[flag_index + 1] = format!("http://0.0.0.0:{port}");
 
-        node.start_again();
-        node.until_ok(&format!("http://127.0.0.1:{port}/readyz"))
+        node.start_or_restart();
+        node.wait_until_url_succeeds(&format!("http://127.0.0.1:{port}/readyz"))
             .await;
         assert_eq!(
             std::net::TcpStream::connect(format!("[::1]:{port}")).is_ok(),

@@ -4,8 +4,8 @@
 //! of them. So the tests ask for far more workers than that.
 
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate,
-    runtime_threads,
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, count_runtime_threads, eventually,
+    quorate, reserve_ports,
 };
 
 use crate::demo::PORT_COUNT as DEMO_PORT_COUNT;
@@ -25,7 +25,7 @@ async fn start_servers(value: &str) -> (Cluster, Process) {
         .start()
         .await;
 
-    let first_port = free_ports(3);
+    let first_port = reserve_ports(3);
     let [client, http, stats] =
         [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
     let mut balancer = Process::prepared("balancer", cluster.dir(), vec!["balancer".to_owned()]);
@@ -37,8 +37,10 @@ async fn start_servers(value: &str) -> (Cluster, Process) {
     ]);
     balancer.program().environment = environment_with_threads(value);
 
-    balancer.start_again();
-    balancer.until_ok(&format!("http://{stats}/readyz")).await;
+    balancer.start_or_restart();
+    balancer
+        .wait_until_url_succeeds(&format!("http://{stats}/readyz"))
+        .await;
     (cluster, balancer)
 }
 
@@ -46,7 +48,7 @@ async fn start_servers(value: &str) -> (Cluster, Process) {
 /// has to poll, because a thread sets its name only after it has started.
 async fn wait_for_many_workers(pid: u32) {
     eventually("the worker threads", || async {
-        let count = runtime_threads(pid);
+        let count = count_runtime_threads(pid);
         let is_expected = (MANY_WORKERS..2 * MANY_WORKERS).contains(&count);
         if is_expected {
             Ok(())
@@ -75,7 +77,7 @@ async fn nodes_and_balancers_have_the_requested_number_of_workers() {
                 wait_for_many_workers(server.pid()).await;
             } else {
                 assert!(
-                    runtime_threads(server.pid()) < MANY_WORKERS,
+                    count_runtime_threads(server.pid()) < MANY_WORKERS,
                     "{}",
                     server.name
                 );
@@ -91,7 +93,7 @@ async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
         let (cluster, balancer) = start_servers(value).await;
         let warning = format!("{INVALID_VALUE_MESSAGE}, but is \"{value}\": using the default");
         for server in [&cluster.nodes[0], &balancer] {
-            server.until_logged(&warning).await;
+            server.wait_until_logged(&warning).await;
         }
     }
 }
@@ -122,14 +124,14 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     let dir = tempfile::tempdir().unwrap();
     let mut demo = Process::prepared("demo", dir.path(), vec!["demo".to_owned()]);
     demo.add_flags(["--nodes=1", "--no-web-apps", "--ephemeral"]);
-    demo.add_flags([format!("--base-port={}", free_ports(DEMO_PORT_COUNT))]);
+    demo.add_flags([format!("--base-port={}", reserve_ports(DEMO_PORT_COUNT))]);
     let tmpdir_variable = ("TMPDIR".to_owned(), dir.path().display().to_string());
     demo.program().environment = [
         environment_with_threads(&MANY_WORKERS.to_string()),
         vec![tmpdir_variable],
     ]
     .concat();
-    demo.start_again();
+    demo.start_or_restart();
 
     let pid = eventually("the node's process ID", || async {
         // The demo prints `(process PID)` after each server that it starts.

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use kv_tls::testing::{Authority, Wanted as CertificateOptions};
-use quorate_harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
+use quorate_harness::{
+    Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
+};
 use quorate_oracle as real_etcd;
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
@@ -30,7 +32,7 @@ async fn run_until_success(dir: &Path, script: &str, processes: &mut [Process]) 
     eventually(script, || {
         for process in &mut *processes {
             // Panics if the process has ended unexpectedly.
-            process.check();
+            process.assert_no_unexpected_exit();
         }
         std::future::ready(run_script(dir, script))
     })
@@ -216,7 +218,7 @@ async fn self_signed_certificate_is_accepted_by_all_programs() {
 /// Uses the same certificate for a balancer in front of the nodes, and for a web app that connects
 /// to the balancer.
 async fn check_balancer_and_web_app(dir: &Path, node_port: u16) {
-    let port = free_ports(4);
+    let port = reserve_ports(4);
     let (http_port, stats_port, web_port) = (port + 1, port + 2, port + 3);
     let file = |name: &str| dir.join(name).display().to_string();
     let cert = file("cert.pem");
@@ -295,7 +297,7 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
 #[tokio::test]
 async fn node_warns_about_an_unauthenticated_peer_port() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let args = format!(
         "node --data-dir {} --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://0.0.0.0:{}",
         dir.path().join("data").display(),
@@ -319,7 +321,7 @@ async fn node_warns_about_an_unauthenticated_peer_port() {
 /// Starts a balancer with `flags`, in which `DIR` stands for `dir`. Returns the process, its client
 /// port and its statistics port.
 async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
-    let client_port = free_ports(2);
+    let client_port = reserve_ports(2);
     let stats_port = client_port + 1;
     let line = format!(
         "balancer --listen-client 127.0.0.1:{client_port} --listen-stats 127.0.0.1:{stats_port} {flags}"
@@ -330,7 +332,7 @@ async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
 
     let mut balancer = Process::start("balancer", dir, args);
     balancer
-        .until_ok(&format!("http://127.0.0.1:{stats_port}/livez"))
+        .wait_until_url_succeeds(&format!("http://127.0.0.1:{stats_port}/livez"))
         .await;
     (balancer, client_port, stats_port)
 }
@@ -354,7 +356,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     let flags = format!(
         "--seed 127.0.0.1:{} --cert-file DIR/good.pem --key-file DIR/good-key.pem --trusted-ca-file DIR/ca.pem \
          --client-crl-file DIR/ca.crl --client-cert-allowed-hostname localhost",
-        free_ports(1)
+        reserve_ports(1)
     );
     let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
     let [curl_valid, curl_revoked, curl_wrong_host] = ["good", "lost", "stranger"].map(|name| {
@@ -364,11 +366,13 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     // The revocation list is still empty, so only the certificate for another host is rejected.
     run_script(dir, &curl_revoked).unwrap();
     run_script(dir, &curl_wrong_host).unwrap_err();
-    balancer.until_logged("none of the allowed names").await;
+    balancer
+        .wait_until_logged("none of the allowed names")
+        .await;
 
     ca.revoke(&[&revoked]);
     run_until_success(dir, &format!("! {curl_revoked}"), &mut []).await;
-    balancer.until_logged("has been revoked").await;
+    balancer.wait_until_logged("has been revoked").await;
 
     // A damaged list is reported, and the previous one stays in effect.
     std::fs::write(crl_path, "damaged").unwrap();
@@ -424,14 +428,14 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
          | grep -F '[client-certificate-expires]'"
     );
     run_until_success(dir, &status, &mut cluster.nodes).await;
-    cluster.nodes[0].until_logged("O=shop").await;
+    cluster.nodes[0].wait_until_logged("O=shop").await;
     for text in [
         "O=shop",
         "a certificate expires on",
         "--cert-file",
         "--backend-cacert",
     ] {
-        balancer.until_logged(text).await;
+        balancer.wait_until_logged(text).await;
     }
 
     let pages = run_script(

@@ -24,7 +24,9 @@ use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
+use quorate_harness::{
+    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -216,7 +218,7 @@ impl Server {
     /// first of three free ports. In its result, the word `data` stands for a temporary directory.
     async fn start(variables: &[&str], make_args: impl Fn(u16) -> String) -> Server {
         let dir = tempfile::tempdir().unwrap();
-        let port = free_ports(3);
+        let port = reserve_ports(3);
         let mut args: Vec<String> = variables
             .iter()
             .map(|&variable| variable.to_owned())
@@ -495,7 +497,7 @@ async fn a_node_records_the_calls_of_a_trace() {
 async fn node_starts_despite_invalid_tracing_variables() {
     let closed_endpoint = format!(
         "OTEL_EXPORTER_OTLP_ENDPOINT=https://127.0.0.1:{}",
-        free_ports(1)
+        reserve_ports(1)
     );
     for (variables, warning) in [
         (
@@ -529,7 +531,7 @@ async fn a_collector_that_fails_causes_one_warning() {
     let backend = Collector::start(Security::Plain).await;
     let silent_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (address, timeout_ms, expected_error) in [
-        (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
+        (format!("127.0.0.1:{}", reserve_ports(1)), 10_000, "refused"),
         (
             format!("{}/fail", backend.address),
             10_000,
@@ -548,7 +550,10 @@ async fn a_collector_that_fails_causes_one_warning() {
         ];
 
         let mut balancer = Server::start_balancer(&backend, &variables).await;
-        balancer.process.until_logged("cannot export traces").await;
+        balancer
+            .process
+            .wait_until_logged("cannot export traces")
+            .await;
         // More requests produce more spans that cannot be exported, but no further warning.
         for _ in 0..20 {
             balancer.send_and_echo_headers("/", &[]).await;
@@ -595,6 +600,6 @@ async fn shutdown_flushes_pending_spans_with_a_timeout() {
     balancer.stop().await;
     balancer
         .process
-        .until_logged("the last spans may be lost")
+        .wait_until_logged("the last spans may be lost")
         .await;
 }

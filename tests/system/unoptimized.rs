@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use quorate_harness::{Execute, free_ports, quorate, single_node};
+use quorate_harness::{Execute, quorate, reserve_ports, start_single_node};
 
 const DEBUG_BUILD_WARNING: &str = "this build is not optimized";
 
@@ -10,7 +10,7 @@ const DEBUG_BUILD_WARNING: &str = "this build is not optimized";
 fn demo_node_and_bench_warn_once_about_a_debug_build() {
     let dir = tempfile::tempdir().unwrap();
     // Each command ends soon, because this port is taken and does not respond.
-    let port = free_ports(crate::demo::PORT_COUNT);
+    let port = reserve_ports(crate::demo::PORT_COUNT);
     let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let url = |port| format!("http://127.0.0.1:{port}");
     let client_flags = format!("--endpoints {} --dial-timeout 10ms", url(port));
@@ -48,6 +48,6 @@ fn demo_node_and_bench_warn_once_about_a_debug_build() {
 #[tokio::test]
 async fn supervised_node_does_not_warn_about_a_debug_build() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = single_node(dir.path()).await;
+    let (node, _) = start_single_node(dir.path()).await;
     assert!(!node.log().contains(DEBUG_BUILD_WARNING), "{}", node.log());
 }

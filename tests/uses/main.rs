@@ -65,13 +65,13 @@ async fn nodes_join_and_leave() {
         .prepare();
     let client = cluster.client_of(0..initial_size);
     for node in &mut cluster.nodes[..initial_size] {
-        node.start_again();
+        node.start_or_restart();
     }
     cluster.ready().await;
     put(&client, "greeting", "hello").await.unwrap();
 
     for node in &mut cluster.nodes[initial_size..] {
-        node.start_again();
+        node.start_or_restart();
     }
     wait_for_voters(&client, full_size).await;
     cluster.ready().await;

@@ -49,7 +49,7 @@ struct RegistrationForm {
     /// The earlier submission that the form retries, if any.
     submission: Option<Submission>,
     /// Whether the visitor came for something else, so that the field must not take the focus.
-    is_secondary: bool,
+    skips_autofocus: bool,
     /// Whether the page confirms a name. The field then refers to the confirmation, so that screen
     /// readers, which start at the focused field, read it out.
     has_confirmation: bool,
@@ -90,13 +90,13 @@ struct ListPage<'a> {
     /// The storage node that confirmed it.
     node: Option<String>,
     /// Whether this is the first page, with the newest names.
-    is_first: bool,
+    is_first_page: bool,
     /// The revision at which the list was read. The script asks for the changes after it.
     revision: i64,
     /// The number of names; `None` if there are none, or if this is not the first page.
     total: Option<u64>,
     /// `total`, formatted for display.
-    count: String,
+    formatted_total: String,
     rows: Vec<EntryRow>,
     /// The links to the adjacent pages, if they exist.
     newer: Option<String>,
@@ -130,7 +130,7 @@ struct EntryPage<'a> {
 struct OutagePage<'a> {
     layout: PageLayout<'a>,
     /// The store's message, if it answers but has reached a limit.
-    limit: Option<&'a str>,
+    limit_message: Option<&'a str>,
     /// The registration that waits for the store.
     submission: Option<Submission>,
     form: Option<RegistrationForm>,
@@ -247,19 +247,19 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
 
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
     // Only the first page has a `total`.
-    let is_first = total.is_some();
+    let is_first_page = total.is_some();
     let page = ListPage {
         layout: app.page_layout(),
         form: RegistrationForm {
-            is_secondary: !is_first,
+            skips_autofocus: !is_first_page,
             has_confirmation: confirmed.is_some(),
             ..RegistrationForm::default()
         },
         confirmed,
         node,
-        is_first,
+        is_first_page,
         revision,
-        count: group_digits(total.unwrap_or(0)),
+        formatted_total: group_digits(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
         rows: entries
             .into_iter()
@@ -390,7 +390,7 @@ async fn try_lookup(
         has_more: matches.has_more,
         revision: matches.revision,
         form: RegistrationForm {
-            is_secondary: true,
+            skips_autofocus: true,
             ..RegistrationForm::prefilled(&name)
         },
     };
@@ -434,7 +434,7 @@ fn problem_response_with_form(
     let mut response = if let Problem::Store { error, .. } = problem
         && error.is_outage()
     {
-        let limit = match error {
+        let limit_message = match error {
             StoreError::Exhausted(message) => Some(message.as_str()),
             _ => None,
         };
@@ -443,7 +443,7 @@ fn problem_response_with_form(
             status,
             &OutagePage {
                 layout,
-                limit,
+                limit_message,
                 submission,
                 form,
             },

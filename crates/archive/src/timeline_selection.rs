@@ -51,14 +51,14 @@ impl Archive {
         revision: i64,
     ) -> Result<(), ArchiveError> {
         let lineage = None;
-        self.replace_ancestors(cluster_id, lineage, Epoch::from_revision(revision))
+        self.mark_ancestors_replaced(cluster_id, lineage, Epoch::from_revision(revision))
             .await
     }
 
     /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was
     /// meant to replace. Without a `lineage`, the epoch alone decides.
     #[doc(hidden)]
-    pub async fn replace_ancestors(
+    pub async fn mark_ancestors_replaced(
         &self,
         cluster_id: u64,
         lineage: Option<&Lineage>,

@@ -54,7 +54,7 @@ impl PendingRestore {
     ///
     /// # Errors
     /// When the directory cannot be examined.
-    pub fn is_marked(dir: &Path) -> io::Result<bool> {
+    pub fn is_unfinished(dir: &Path) -> io::Result<bool> {
         Ok(dir.join(PARTIAL_FILE).try_exists()? && !dir.join("store").try_exists()?)
     }
 

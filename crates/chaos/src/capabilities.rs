@@ -19,15 +19,15 @@ pub(crate) struct Capabilities {
     /// How connections can be cut.
     pub(crate) partitioning: PartitionSupport,
     /// Whether disks can be filled and slowed down.
-    pub(crate) disks: bool,
+    pub(crate) can_inject_disk_faults: bool,
     /// Whether clocks can be changed.
-    pub(crate) clocks: bool,
+    pub(crate) can_change_clocks: bool,
     /// Whether the files of a node can be changed.
-    pub(crate) files: bool,
+    pub(crate) can_change_files: bool,
     /// Whether members can be added and removed.
-    pub(crate) members: bool,
+    pub(crate) can_change_members: bool,
     /// Whether there is a balancer.
-    pub(crate) balancer: bool,
+    pub(crate) has_balancer: bool,
     /// The number of web apps.
     pub(crate) web_apps: usize,
 }
@@ -36,11 +36,11 @@ impl Capabilities {
     /// Whether these capabilities include `required`.
     pub(crate) fn includes(self, required: Capabilities) -> bool {
         self.partitioning >= required.partitioning
-            && (self.disks || !required.disks)
-            && (self.clocks || !required.clocks)
-            && (self.files || !required.files)
-            && (self.members || !required.members)
-            && (self.balancer || !required.balancer)
+            && (self.can_inject_disk_faults || !required.can_inject_disk_faults)
+            && (self.can_change_clocks || !required.can_change_clocks)
+            && (self.can_change_files || !required.can_change_files)
+            && (self.can_change_members || !required.can_change_members)
+            && (self.has_balancer || !required.has_balancer)
             && self.web_apps >= required.web_apps
     }
 }

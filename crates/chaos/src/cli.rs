@@ -22,7 +22,8 @@ use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 use crate::{
     capabilities::{Capabilities, PartitionSupport},
     cluster::{
-        Build, Cluster, ClusterConfig, Software, current_binary, is_in_memory, set_credentials,
+        Build, Cluster, ClusterConfig, Software, current_binary, is_on_memory_file_system,
+        set_credentials,
     },
     fault::InjectedFault,
     fault_timer::OPERATIONS_PER_FAULT_MIN,
@@ -283,7 +284,8 @@ async fn run_scenario(
 /// Chooses the capabilities, and enters the sandbox if they need it.
 fn prepare_capabilities(fault: Scenario, args: &Args) -> anyhow::Result<Capabilities> {
     let (capabilities, skip_reasons) = choose_capabilities(fault, args)?;
-    if capabilities.partitioning == PartitionSupport::Packets || capabilities.disks {
+    if capabilities.partitioning == PartitionSupport::Packets || capabilities.can_inject_disk_faults
+    {
         // Dropping packets and injecting disk faults need private network and mount namespaces, so
         // this restarts the program in such namespaces.
         sandbox::enter()?;
@@ -398,7 +400,7 @@ async fn set_up_cluster(
             .context(NO_FAULT_INJECTED);
     }
 
-    if is_in_memory(dir)? {
+    if is_on_memory_file_system(dir)? {
         ensure!(
             args.allow_ram,
             "{} is in memory: choose a directory on a disk with --out, or use --allow-ram",
@@ -464,7 +466,7 @@ fn add_frontend_capabilities(
 ) -> anyhow::Result<Capabilities> {
     let frontend = cluster.frontend();
     let capabilities = Capabilities {
-        balancer: frontend.client_url.is_some(),
+        has_balancer: frontend.client_url.is_some(),
         web_apps: cluster.web_app_names().len(),
         ..capabilities
     };
@@ -494,7 +496,7 @@ fn choose_capabilities(
 ) -> anyhow::Result<(Capabilities, Vec<String>)> {
     // Whether there are a balancer and web apps is known only once the cluster runs.
     let required = Capabilities {
-        balancer: false,
+        has_balancer: false,
         web_apps: 0,
         ..fault.required_capabilities()
     };
@@ -502,7 +504,7 @@ fn choose_capabilities(
     if args.compose {
         let compose_capabilities = Capabilities {
             partitioning: PartitionSupport::Nodes,
-            members: true,
+            can_change_members: true,
             ..Capabilities::default()
         };
         ensure!(
@@ -515,7 +517,7 @@ fn choose_capabilities(
 
     if args.demo.is_some() {
         let demo_capabilities = Capabilities {
-            members: true,
+            can_change_members: true,
             ..Capabilities::default()
         };
         ensure!(

@@ -57,7 +57,7 @@ fn applies_to_fault(id: &str, fault: Scenario) -> bool {
         // The object store of the archive, and the period of writes that a restore may lose.
         "minio" | "lack" => fault == Scenario::LoseCluster,
         // `--nodes-only` leaves out the balancer, which some faults need.
-        "nodes_only" => !fault.required_capabilities().balancer,
+        "nodes_only" => !fault.required_capabilities().has_balancer,
         _ => true,
     }
 }

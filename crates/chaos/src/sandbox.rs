@@ -30,11 +30,11 @@ pub(crate) fn detect_capabilities() -> (Capabilities, Vec<String>) {
         } else {
             PartitionSupport::Unsupported
         },
-        disks: disk_support.is_ok(),
-        clocks: clock_support.is_ok(),
+        can_inject_disk_faults: disk_support.is_ok(),
+        can_change_clocks: clock_support.is_ok(),
         // Damaging files and changing the membership need no special support.
-        files: true,
-        members: true,
+        can_change_files: true,
+        can_change_members: true,
         ..Capabilities::default()
     };
 

@@ -134,39 +134,39 @@ impl Scenario {
                 ..no_capabilities
             },
             Scenario::SlowDisk | Scenario::FullDisk => Capabilities {
-                disks: true,
+                can_inject_disk_faults: true,
                 ..no_capabilities
             },
             Scenario::Clock => Capabilities {
-                clocks: true,
+                can_change_clocks: true,
                 ..no_capabilities
             },
             Scenario::Corrupt | Scenario::Busy | Scenario::LoseCluster => Capabilities {
-                files: true,
+                can_change_files: true,
                 ..no_capabilities
             },
             Scenario::Upgrade | Scenario::RestoreDisks => Capabilities {
-                files: true,
-                members: true,
+                can_change_files: true,
+                can_change_members: true,
                 ..no_capabilities
             },
             Scenario::AddNode | Scenario::RemoveNode => Capabilities {
-                members: true,
+                can_change_members: true,
                 ..no_capabilities
             },
             // Another web app must be left to serve the visitors.
             Scenario::KillWebapp | Scenario::PauseWebapp | Scenario::RemoveWebapp => Capabilities {
-                balancer: true,
+                has_balancer: true,
                 web_apps: 2,
                 ..no_capabilities
             },
             Scenario::AddWebapp => Capabilities {
-                balancer: true,
+                has_balancer: true,
                 web_apps: 1,
                 ..no_capabilities
             },
             Scenario::KillBalancer | Scenario::RestartBalancer => Capabilities {
-                balancer: true,
+                has_balancer: true,
                 ..no_capabilities
             },
             Scenario::KillLeader
@@ -353,11 +353,11 @@ mod tests {
 
     const ALL_CAPABILITIES: Capabilities = Capabilities {
         partitioning: PartitionSupport::Packets,
-        disks: true,
-        clocks: true,
-        files: true,
-        members: true,
-        balancer: true,
+        can_inject_disk_faults: true,
+        can_change_clocks: true,
+        can_change_files: true,
+        can_change_members: true,
+        has_balancer: true,
         web_apps: 2,
     };
 
@@ -414,7 +414,7 @@ mod tests {
 
         let containers = Capabilities {
             partitioning: PartitionSupport::Nodes,
-            members: true,
+            can_change_members: true,
             ..Capabilities::default()
         };
         let with_containers = Scenario::supported_by(containers);

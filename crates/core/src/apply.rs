@@ -5,7 +5,7 @@
 
 use crate::auth::ChangedAuthEntry;
 use crate::lease_grants::Grantor;
-use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, names_quota_role};
+use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, affects_quota_role};
 use crate::txn::{self, TxnBranch};
 use crate::write::{CommandWriter, WriteError};
 use crate::{
@@ -218,7 +218,7 @@ impl State {
     ) -> Result<Response, Error> {
         let changed_entries = self.auth.apply(command)?;
         self.add_auth_effects(changed_entries, effects);
-        if names_quota_role(command) {
+        if affects_quota_role(command) {
             self.quotas = QuotaTable::from_auth(&self.auth);
         }
         Ok(Response::Auth)

@@ -112,14 +112,14 @@ impl State {
         Response::LeaseExpire { expired }
     }
 
-    /// Revokes those of the leases that have no key written after the revision `keys_until`. With
+    /// Revokes those of the leases that have no key written after the revision `key_revision_max`. With
     /// `None`, revokes only those that have no keys. The response has the form of an expiry,
     /// because `Response` has no variant for a bulk revocation.
     pub(crate) fn revoke_leases<V: Values>(
         &mut self,
         values: &V,
         ids: &[i64],
-        keys_until: Option<i64>,
+        key_revision_max: Option<i64>,
         effects: &mut Effects,
     ) -> Response {
         let mut revoked = Vec::new();
@@ -127,7 +127,7 @@ impl State {
             // `None` is less than any revision, so with `None` every key counts as a later write.
             let is_in_use = self
                 .lease_keys(id)
-                .any(|key| self.last_write(key) > keys_until);
+                .any(|key| self.last_write(key) > key_revision_max);
             if self.leases.exists(id) && !is_in_use {
                 self.delete_lease(values, id, effects);
                 revoked.push(id);

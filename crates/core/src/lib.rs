@@ -174,7 +174,7 @@ pub mod internals {
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::quota::{
         ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange,
-        QuotaChangeError, QuotaStatus, QuotaViolation, names_quota_role,
+        QuotaChangeError, QuotaStatus, QuotaViolation, affects_quota_role,
     };
     // `Role` is a cluster's state in a failover. Each forced promotion begins a later `Epoch`.
     pub use crate::role::{Epoch, Promotion, Role, role};

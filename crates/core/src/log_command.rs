@@ -58,7 +58,7 @@ pub enum LogCommand<'a> {
         command: Command,
         /// A lease is revoked, with its keys, only if none of them was written after this revision.
         /// With `None`, only leases without keys are revoked.
-        keys_until: Option<i64>,
+        key_revision_max: Option<i64>,
     },
 }
 
@@ -117,10 +117,18 @@ impl LogCommand<'_> {
         command: &Command,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
-        if let Self::RevokeLeases { keys_until, .. } = self
+        if let Self::RevokeLeases {
+            key_revision_max, ..
+        } = self
             && let (caller, Command::LeaseExpire(leases)) = command.split()
         {
-            return Ok(state.apply_revocation(values, caller, &leases.ids, *keys_until, effects));
+            return Ok(state.apply_revocation(
+                values,
+                caller,
+                &leases.ids,
+                *key_revision_max,
+                effects,
+            ));
         }
 
         let mode = match self {

@@ -88,7 +88,7 @@ impl Auth {
             return Err(AuthError::OldRevision);
         }
 
-        let is_allowed = access.root
+        let is_allowed = access.is_root
             || match request {
                 Request::UserGet(requested) => requested == name,
                 Request::RoleGet(requested) => user.roles.contains(requested),

@@ -38,39 +38,39 @@ pub enum Role {
     /// The cluster accepts writes.
     Primary,
     /// A new standby that has not reached its source yet.
-    Unidentified,
+    SourceUnknown,
     /// The standby has copied part of a full backup, so its data is not a state that the source
     /// ever had.
     Seeding {
         /// The ID of the source.
-        of: u64,
+        source_id: u64,
         /// The revision of the backup.
         backup_revision: i64,
     },
     /// The standby applies the changes of its source.
     Following {
         /// The ID of the source.
-        of: u64,
+        source_id: u64,
         /// The revision of the last backup that it has copied; 0 for none.
         backup_revision: i64,
     },
     /// A primary that has stopped its writes for a successor, which may still lack some.
     Fenced {
         /// The ID of the successor.
-        by: u64,
+        successor_id: u64,
         /// Identifies the successor's attempt at a promotion.
         token: u32,
     },
     /// A former primary that has seen its successor take over, and follows it.
     Succeeded {
         /// The ID of the successor.
-        by: u64,
+        successor_id: u64,
     },
     /// A former primary that was replaced by force. It may have writes that its successor lacks, so
     /// it cannot follow.
     Diverged {
         /// The ID of the successor.
-        by: u64,
+        successor_id: u64,
     },
 }
 
@@ -84,25 +84,28 @@ impl Role {
         let id = source.cluster_id;
         let backup_revision = source.backup_revision;
         if source.has_diverged() {
-            Role::Diverged { by: id }
+            Role::Diverged { successor_id: id }
         } else if source.awaits_successor() {
             // The token is stored in `backup_revision`, counting down from the value for token 0.
             let token_0_encoding = Source::fenced(id, 0).backup_revision;
             let token = (token_0_encoding - backup_revision) as u32;
-            Role::Fenced { by: id, token }
+            Role::Fenced {
+                successor_id: id,
+                token,
+            }
         } else if backup_revision < 0 {
             // The only other negative sentinel is that of `Source::succeeded`.
-            Role::Succeeded { by: id }
+            Role::Succeeded { successor_id: id }
         } else if id == UNKNOWN_CLUSTER_ID {
-            Role::Unidentified
+            Role::SourceUnknown
         } else if revision < backup_revision {
             Role::Seeding {
-                of: id,
+                source_id: id,
                 backup_revision,
             }
         } else {
             Role::Following {
-                of: id,
+                source_id: id,
                 backup_revision,
             }
         }
@@ -118,18 +121,21 @@ impl Role {
 
         match self {
             Role::Primary => None,
-            Role::Unidentified => Some(standby(UNKNOWN_CLUSTER_ID, 0)),
+            Role::SourceUnknown => Some(standby(UNKNOWN_CLUSTER_ID, 0)),
             Role::Seeding {
-                of,
+                source_id,
                 backup_revision,
-            } => Some(standby(of, backup_revision)),
+            } => Some(standby(source_id, backup_revision)),
             Role::Following {
-                of,
+                source_id,
                 backup_revision,
-            } => Some(standby(of, backup_revision)),
-            Role::Fenced { by, token } => Some(Source::fenced(by, token)),
-            Role::Succeeded { by } => Some(Source::succeeded(by)),
-            Role::Diverged { by } => Some(Source::diverged(by)),
+            } => Some(standby(source_id, backup_revision)),
+            Role::Fenced {
+                successor_id,
+                token,
+            } => Some(Source::fenced(successor_id, token)),
+            Role::Succeeded { successor_id } => Some(Source::succeeded(successor_id)),
+            Role::Diverged { successor_id } => Some(Source::diverged(successor_id)),
         }
     }
 
@@ -190,18 +196,21 @@ mod tests {
             let future_revision = REVISION + 1 + past_revision;
             prop::sample::select(vec![
                 Role::Primary,
-                Role::Unidentified,
+                Role::SourceUnknown,
                 Role::Seeding {
-                    of: id,
+                    source_id: id,
                     backup_revision: future_revision,
                 },
                 Role::Following {
-                    of: id,
+                    source_id: id,
                     backup_revision: past_revision,
                 },
-                Role::Fenced { by: id, token },
-                Role::Succeeded { by: id },
-                Role::Diverged { by: id },
+                Role::Fenced {
+                    successor_id: id,
+                    token,
+                },
+                Role::Succeeded { successor_id: id },
+                Role::Diverged { successor_id: id },
             ])
         })
     }

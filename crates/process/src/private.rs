@@ -41,7 +41,7 @@ pub fn share(path: &Path) -> io::Result<()> {
     match INITIAL_UMASK.get() {
         Some(umask) => {
             let mode = (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask;
-            ignore_refusal(chmod(path, mode).map_err(Into::into))
+            ignore_metadata_change_denied(chmod(path, mode).map_err(Into::into))
         }
         // `keep_all` was not called, so the file already has the usual mode.
         None => Ok(()),
@@ -88,7 +88,7 @@ fn is_metadata_change_denied(error: &io::Error) -> bool {
 /// # Errors
 /// All other errors.
 #[doc(hidden)]
-pub fn ignore_refusal(result: io::Result<()>) -> io::Result<()> {
+pub fn ignore_metadata_change_denied(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if is_metadata_change_denied(&error) => Ok(()),
         result => result,
@@ -202,7 +202,7 @@ fn make_private_recursive(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// If the file system returns an error.
 pub fn hand_over(dir: &Path) -> io::Result<()> {
-    hand_over_entries(dir, |_| true)
+    chown_entries_to_dir_owner(dir, |_| true)
 }
 
 /// Like [`hand_over`], only for the entries whose names pass `is_selected`, with everything in
@@ -211,7 +211,7 @@ pub fn hand_over(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// If the file system returns an error.
 #[doc(hidden)]
-pub fn hand_over_entries(dir: &Path, is_selected: fn(&str) -> bool) -> io::Result<()> {
+pub fn chown_entries_to_dir_owner(dir: &Path, is_selected: fn(&str) -> bool) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -318,7 +318,7 @@ mod tests {
     fn root_owned_files_are_chowned_to_the_directory_owner() {
         let need = quorate_needs::Need {
             what: "root",
-            cure: "run as root",
+            how_to_get: "run as root",
         };
         if !need.is_met(geteuid().is_root()) {
             return;

@@ -42,7 +42,7 @@ impl When {
     #[doc(hidden)]
     pub fn read(text: &str, use_local_zone: bool) -> Result<When, String> {
         // Strip surrounding spaces and quotes.
-        let text = kv_input::clean(text);
+        let text = kv_input::trim_and_unquote(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
         if let Some(when) = When::parse_fixed_format(text)
             .filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
@@ -109,7 +109,7 @@ impl When {
 /// timestamp, in seconds or milliseconds, between 2020 and 2100. Such numbers cannot be rejected
 /// during parsing, because they are also valid revisions.
 #[doc(hidden)]
-pub fn mistaken_for_revision(revision: i64) -> Option<String> {
+pub fn unix_timestamp_hint(revision: i64) -> Option<String> {
     const PLAUSIBLE_UNIX_SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 
     let seconds = if PLAUSIBLE_UNIX_SECONDS.contains(&revision) {

@@ -187,21 +187,21 @@ pub(crate) fn decode_response<M: Message + Default>(
 /// unary response instead, and the bytes are appended to the encoded message.
 #[derive(Debug, Clone, Copy)]
 #[doc(hidden)]
-pub struct LaterFields(pub(crate) &'static [u8]);
+pub struct AppendedFields(pub(crate) &'static [u8]);
 
 /// A message followed by additional encoded fields.
-struct ExtendedMessage(ErasedMessage, LaterFields);
+struct ExtendedMessage(ErasedMessage, AppendedFields);
 
 impl Encode for ExtendedMessage {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        let ExtendedMessage(ErasedMessage(message), LaterFields(fields)) = self;
+        let ExtendedMessage(ErasedMessage(message), AppendedFields(fields)) = self;
         message.encode(buffer);
         buffer.put_slice(fields);
     }
 }
 
 fn append_later_fields(response: Response<ErasedMessage>) -> Response<ErasedMessage> {
-    match response.extensions().get::<LaterFields>().copied() {
+    match response.extensions().get::<AppendedFields>().copied() {
         Some(fields) => {
             response.map(|message| ErasedMessage(Box::new(ExtendedMessage(message, fields))))
         }

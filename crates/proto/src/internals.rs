@@ -11,8 +11,8 @@ pub mod retry;
 pub use error_code::ErrorCode;
 pub use error_metadata::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 
-use crate::codec::LaterFields;
+use crate::codec::AppendedFields;
 
 /// An empty `downgradeInfo`, field 13 of `StatusResponse`: its tag with the length-delimited wire
 /// type (2), and a length of 0.
-pub const NO_DOWNGRADE: LaterFields = LaterFields(&[13 << 3 | 2, 0]);
+pub const EMPTY_DOWNGRADE_INFO: AppendedFields = AppendedFields(&[13 << 3 | 2, 0]);

@@ -67,7 +67,7 @@ fn generated_code_is_up_to_date() {
     .unwrap();
 
     // No code is generated for the field `downgradeInfo`, because the released struct of its
-    // message cannot grow. Nodes append it to the encoded message instead: see `LaterFields` in
+    // message cannot grow. Nodes append it to the encoded message instead: see `AppendedFields` in
     // `src/codec.rs`.
     for file in &mut descriptors.file {
         file.message_type

@@ -62,10 +62,10 @@ pub enum GateAction {
     Answer,
     /// The service gets the call at once, because the client itself retries it after an error. The
     /// service must change nothing before the gate has opened.
-    Pass,
+    PassThrough,
     /// The service cannot answer the call yet. If another replica can, and the gate does not open
     /// within this time, the client is rejected with GOAWAY.
-    SendAwayAfter(Duration),
+    RejectAfter(Duration),
 }
 
 /// What the gate needs to know about the server.
@@ -163,7 +163,7 @@ pub(crate) struct CallWindow {
 struct PendingCalls {
     /// Notified when a call begins to wait for admission.
     arrived: Notify,
-    /// The shortest `SendAwayAfter` time of the waiting calls; `None` if the server can answer them
+    /// The shortest `RejectAfter` time of the waiting calls; `None` if the server can answer them
     /// all.
     reject_after: Mutex<Option<Duration>>,
     /// The calls that were passed to the service immediately, and are not answered yet.
@@ -185,10 +185,10 @@ impl CallWindow {
 
             match gate.policy.action(request.uri(), request.headers()) {
                 GateAction::Answer => {}
-                GateAction::Pass => {
+                GateAction::PassThrough => {
                     return Box::pin(calls.passed_through.track_future(service.lock()(request)));
                 }
-                GateAction::SendAwayAfter(timeout) => {
+                GateAction::RejectAfter(timeout) => {
                     let mut shortest = calls.reject_after.lock();
                     *shortest = Some(shortest.map_or(timeout, |shortest| shortest.min(timeout)));
                 }

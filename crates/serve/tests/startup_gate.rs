@@ -1,9 +1,9 @@
 //! Tests of the startup gate, with clients on a real port.
 //!
 //! While a server starts, its gate is closed, and accepts calls only during short *call windows*.
-//! The policy decides about each call. With `SendAwayAfter`, the client gets a GOAWAY after that
+//! The policy decides about each call. With `RejectAfter`, the client gets a GOAWAY after that
 //! time if another replica serves. With `Answer`, the service gets the call unless its client is
-//! sent away. With `Pass`, it gets the call at once.
+//! sent away. With `PassThrough`, it gets the call at once.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -36,9 +36,9 @@ struct TestPolicy {
 impl GatePolicy for TestPolicy {
     fn action(&self, uri: &Uri, _: &HeaderMap) -> GateAction {
         match uri.path() {
-            "/data" => GateAction::SendAwayAfter(Duration::ZERO),
-            "/patient" => GateAction::SendAwayAfter(Duration::from_secs(3600)),
-            "/repeated" | "/held" => GateAction::Pass,
+            "/data" => GateAction::RejectAfter(Duration::ZERO),
+            "/patient" => GateAction::RejectAfter(Duration::from_secs(3600)),
+            "/repeated" | "/held" => GateAction::PassThrough,
             _ => GateAction::Answer,
         }
     }

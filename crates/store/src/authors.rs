@@ -85,7 +85,7 @@ pub(crate) fn append(
 }
 
 /// Removes groups that are entirely below the compacted revision.
-pub(crate) fn sweep(
+pub(crate) fn remove_compacted(
     engine: &dyn Engine,
     compacted: i64,
     batch: &mut Batch,

@@ -33,7 +33,7 @@ pub(crate) enum Key<'a> {
     /// A part of the saved key index, see `saved_index`. Each save gets a new `copy` number.
     IndexPart { copy: u64, part: u32 },
     /// A list of revisions that were swept after the index was saved, keyed by the first of them.
-    Dropped(Revision),
+    SweptRevisions(Revision),
     /// Who wrote each of a group of revisions, see `authors`.
     Authors(u64),
     /// A piece of the second copy of a dictionary, see `compression::replicas`.
@@ -49,7 +49,7 @@ pub(crate) enum Key<'a> {
 const META_PREFIX: u8 = 0x01;
 const DICTIONARY_PREFIX: u8 = 0x02;
 const INDEX_PART_PREFIX: u8 = 0x03;
-const DROPPED_PREFIX: u8 = 0x04;
+const SWEPT_REVISIONS_PREFIX: u8 = 0x04;
 const AUTHORS_PREFIX: u8 = 0x05;
 // Releases 0.1.1 and 0.1.2 ignore the keys between authors and metadata.
 const DICTIONARY_PIECE_PREFIX: u8 = 0x06;
@@ -82,7 +82,7 @@ impl<'a> Key<'a> {
             ]
             .concat()
             .into(),
-            Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()]
+            Key::SweptRevisions(revision) => [&[SWEPT_REVISIONS_PREFIX][..], &revision.to_bytes()]
                 .concat()
                 .into(),
             Key::Authors(group) => [&[AUTHORS_PREFIX][..], &group.to_be_bytes()]
@@ -129,7 +129,7 @@ impl<'a> Key<'a> {
                 let part = decode_u32(part)?;
                 Ok(Key::IndexPart { copy, part })
             }
-            Some((&DROPPED_PREFIX, rest)) => decode_revision(rest).map(Key::Dropped),
+            Some((&SWEPT_REVISIONS_PREFIX, rest)) => decode_revision(rest).map(Key::SweptRevisions),
             Some((&AUTHORS_PREFIX, rest)) => {
                 let group = rest
                     .try_into()
@@ -260,7 +260,7 @@ mod tests {
             any::<u32>().prop_map(Key::Dictionary),
             (0..300_u64, any::<u32>()).prop_map(|(copy, part)| Key::IndexPart { copy, part }),
             (number.clone(), number.clone())
-                .prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
+                .prop_map(|(main, sub)| Key::SweptRevisions(Revision { main, sub })),
             any::<u64>().prop_map(Key::Authors),
             (0..3_u32, any::<u32>())
                 .prop_map(|(number, piece)| Key::DictionaryPiece { number, piece }),

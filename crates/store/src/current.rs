@@ -15,13 +15,13 @@ use std::{
 use crate::error::OpenError;
 
 /// The newest format of a store. A format covers the layout of files, the keys and the records.
-pub(crate) const FORMAT: u32 = 4;
+pub(crate) const NEWEST_FORMAT: u32 = 4;
 /// The format with the current engine, but without compressed blocks and a saved index.
 pub(crate) const UNCOMPRESSED_FORMAT: u32 = 3;
 /// The keys and records of format 3, with sled alone as the engine.
 pub(crate) const SLED_FORMAT: u32 = 2;
 
-/// Whether a store has the newest format, `FORMAT`, and may therefore contain what release 0.1.1
+/// Whether a store has the newest format, `NEWEST_FORMAT`, and may therefore contain what release 0.1.1
 /// cannot read. Otherwise it is written in `UNCOMPRESSED_FORMAT`. Clones share the flag.
 #[derive(Debug, Clone)]
 pub(crate) struct StoreFormat(Arc<AtomicBool>);
@@ -31,13 +31,13 @@ impl StoreFormat {
         StoreFormat(Arc::new(is_newest.into()))
     }
 
-    pub(crate) fn is_current(&self) -> bool {
+    pub(crate) fn is_newest(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 
     pub(crate) fn version(&self) -> u32 {
-        if self.is_current() {
-            FORMAT
+        if self.is_newest() {
+            NEWEST_FORMAT
         } else {
             UNCOMPRESSED_FORMAT
         }
@@ -112,11 +112,11 @@ pub(crate) fn parse_current(
 
     let format = next_field("quorate store ").ok_or_else(damage_error)?;
     let format = u32::try_from(format).unwrap_or(u32::MAX);
-    if format > FORMAT {
+    if format > NEWEST_FORMAT {
         return Err(OpenError::NewerVersion {
             dir: dir.to_owned(),
             found: format,
-            known: FORMAT,
+            known: NEWEST_FORMAT,
         });
     }
     if format < SLED_FORMAT {
@@ -148,10 +148,10 @@ mod tests {
             generation: 12,
             durable_index: 34_567,
         };
-        let text = encode_current(FORMAT, current);
+        let text = encode_current(NEWEST_FORMAT, current);
         assert_eq!(
             parse_current(dir, text.as_bytes()).expect("parses"),
-            (FORMAT, current)
+            (NEWEST_FORMAT, current)
         );
 
         for offset in 0..text.len() {
@@ -180,7 +180,7 @@ mod tests {
             result,
             Err(OpenError::NewerVersion {
                 found: 7,
-                known: FORMAT,
+                known: NEWEST_FORMAT,
                 ..
             })
         ));

@@ -146,7 +146,7 @@ pub fn current_seeds() -> Vec<Vec<u8>> {
         durable_index: 34_567,
     };
     [FIRST_GENERATION, later]
-        .map(|current| current::encode_current(current::FORMAT, current).into_bytes())
+        .map(|current| current::encode_current(current::NEWEST_FORMAT, current).into_bytes())
         .into()
 }
 

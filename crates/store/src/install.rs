@@ -400,7 +400,7 @@ impl Install {
 
     fn put_dictionary(&mut self, dictionary: &[u8]) -> Result<(), SnapshotError> {
         let dictionary = Bytes::copy_from_slice(dictionary);
-        self.dictionaries.add(dictionary.clone())?;
+        self.dictionaries.add_in_memory(dictionary.clone())?;
 
         let number = match self.block_builder.layout() {
             Layout::Frames => Some(
@@ -471,7 +471,7 @@ impl Install {
     }
 
     fn put_block(&mut self, draft: &BlockDraft) {
-        let (key, value) = draft.seal();
+        let (key, value) = draft.encode();
         self.batch.put(key, value);
     }
 

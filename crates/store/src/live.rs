@@ -129,7 +129,7 @@ pub(crate) struct LiveGeneration {
     pub(crate) load_error: Option<String>,
     /// Whether the previous process called [`crate::Store::distrust`], which makes the next start
     /// read and verify all blocks.
-    pub(crate) was_distrusted: bool,
+    pub(crate) was_verification_requested: bool,
     writer: WriterHandle,
     pub(crate) cluster_id: Option<u64>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -215,7 +215,7 @@ impl LiveGeneration {
             pin_count: AtomicUsize::new(0),
             damage,
             load_error: None,
-            was_distrusted: false,
+            was_verification_requested: false,
             writer,
             cluster_id,
             engine,

@@ -46,7 +46,7 @@ const LOG_INDEX_MAX: u64 = u64::MAX / 2;
 
 /// What an engine on disk has to know about a store: how recent its contents are, and which values
 /// the store cannot be opened without.
-pub(crate) const SCHEMA: EngineSchema = EngineSchema {
+pub(crate) const ENGINE_SCHEMA: EngineSchema = EngineSchema {
     progress: applied_index,
     is_critical: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
 };

@@ -25,7 +25,7 @@ use crate::{
 
 /// Adds a block to a batch and to the tally.
 pub(crate) fn put_block(draft: &BlockDraft, meta: &mut MetaRecord, batch: &mut Batch) {
-    let (key, value) = draft.seal();
+    let (key, value) = draft.encode();
     meta.block_tally
         .add(draft.first_revision(), value.len() as u64);
     batch.put(key, value);
@@ -160,7 +160,7 @@ impl RecordRemoval<'_> {
     ) -> Result<Option<BlockDraft>, StoreFault> {
         // Merging joins the separately compressed frames of two blocks. The plain layout of older
         // formats has no frames.
-        if self.builder.layout() == Layout::Plain || !draft.is_small() {
+        if self.builder.layout() == Layout::Plain || !draft.is_under_half_full() {
             return Ok(None);
         }
         let last = draft.last_revision(self.builder.compressor.dictionaries())?;
@@ -185,7 +185,7 @@ impl RecordRemoval<'_> {
         // Merging costs an extra write of the preceding block, which pays only if that block is
         // small too.
         let target = preceding.to_draft(Layout::Frames)?;
-        if !target.is_small() {
+        if !target.is_under_half_full() {
             return Ok(None);
         }
         self.meta

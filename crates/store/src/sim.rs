@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::{
     codec::{self, Key},
-    current::{CurrentGeneration, FIRST_GENERATION, FORMAT, StoreFormat},
+    current::{CurrentGeneration, FIRST_GENERATION, NEWEST_FORMAT, StoreFormat},
     engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size},
 };
 
@@ -36,7 +36,7 @@ struct DirState {
     format: StoreFormat,
     generations: BTreeMap<u64, EngineContents>,
     /// Whether the next open must verify everything, because damage was found.
-    is_distrusted: bool,
+    is_verification_required: bool,
     is_full: bool,
     /// Whether a write was attempted while the disk was full.
     has_failed_on_full_disk: bool,
@@ -59,7 +59,7 @@ impl Default for SimDir {
             current: FIRST_GENERATION,
             format: StoreFormat::new(is_current_format),
             generations: BTreeMap::new(),
-            is_distrusted: false,
+            is_verification_required: false,
             is_full: false,
             has_failed_on_full_disk: false,
         };
@@ -196,7 +196,7 @@ impl SimDir {
     pub(crate) fn set_initial_format(&self, format: u32) {
         let mut state = self.state.lock();
         if state.generations.is_empty() {
-            state.format = StoreFormat::new(format == FORMAT);
+            state.format = StoreFormat::new(format == NEWEST_FORMAT);
         }
     }
 
@@ -215,12 +215,12 @@ impl SimDir {
         Ok(())
     }
 
-    pub(crate) fn is_distrusted(&self) -> bool {
-        self.state.lock().is_distrusted
+    pub(crate) fn is_verification_required(&self) -> bool {
+        self.state.lock().is_verification_required
     }
 
-    pub(crate) fn set_distrusted(&self, is_required: bool) {
-        self.state.lock().is_distrusted = is_required;
+    pub(crate) fn set_verification_required(&self, is_required: bool) {
+        self.state.lock().is_verification_required = is_required;
     }
 
     pub(crate) fn next_generation(&self) -> u64 {

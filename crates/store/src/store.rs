@@ -25,7 +25,7 @@ use crate::{
     AppliedPoint, Loaded,
     apply::{self, Applied, CurrentValues, LogEntry},
     compat::{self, Entry, Provenance},
-    current::FORMAT,
+    current::NEWEST_FORMAT,
     directory::{self, StoreDir, open_error},
     engine::{Engine, EngineError, Size},
     error::{OpenError, ReadError, StoreFault},
@@ -79,7 +79,7 @@ impl Store {
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
     pub fn open(dir: &Path, options: Options) -> Result<Store, OpenError> {
         Store::open_dir(
-            StoreDir::open(dir, options.sled.clone(), FORMAT)?,
+            StoreDir::open(dir, options.sled.clone(), NEWEST_FORMAT)?,
             options,
             dir,
         )
@@ -172,7 +172,7 @@ impl Store {
     /// Whether the store has the newest format, 4. Until then it writes only what release 0.1.1 can
     /// read: it neither compresses values nor saves its index. Never blocks on the disk.
     pub fn format_is_current(&self) -> bool {
-        self.inner.dir.format().is_current()
+        self.inner.dir.format().is_newest()
     }
 
     /// Changes to the newest format, which release 0.1.1 cannot open. Nothing is rewritten.

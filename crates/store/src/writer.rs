@@ -281,7 +281,7 @@ impl EngineWriter {
                 completed_revision,
             } => {
                 meta.swept_revision = completed_revision.unwrap_or(meta.swept_revision);
-                authors::sweep(&*self.engine, meta.compacted, batch)?;
+                authors::remove_compacted(&*self.engine, meta.compacted, batch)?;
                 self.remove_records(revisions, pending)?;
             }
         }

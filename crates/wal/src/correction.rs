@@ -9,8 +9,8 @@ use crc32c::crc32c;
 
 use crate::bit_flip::{self, CRC32C, flip};
 use crate::format::{
-    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, encoded_bytes,
-    record_checksum, u32_at,
+    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader,
+    encoded_record_bytes, record_checksum, u32_at,
 };
 use crate::scan::ScannedRecord;
 
@@ -32,7 +32,7 @@ pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option
     let checksum_and_length = bytes.get(..CHECKSUM_BYTES + LENGTH_BYTES)?;
     let payload_bytes = u32_at(checksum_and_length, CHECKSUM_BYTES).min(SHORT_RECORD_BYTES);
     let flipped_bit = bytes
-        .get(..encoded_bytes(payload_bytes) as usize)
+        .get(..encoded_record_bytes(payload_bytes) as usize)
         .and_then(|record| {
             let computed = record_checksum(seed, offset, &record[CHECKSUM_BYTES..]);
             locate_flipped_bit(record, computed)

@@ -42,9 +42,9 @@ pub const MAX_STATE_BYTES: usize = 1024;
 /// The largest index of an entry, and the largest sequence number of the first record of a segment.
 /// It is low enough that no record of a segment can overflow 64 bits. At a million records per
 /// second, a log gets there after 146,000 years.
-pub(crate) const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const INDEX_OR_SEQUENCE_MAX: u64 = 1 << 62;
 /// The largest number of a segment. `u32::MAX` is excluded because it has no successor.
-pub(crate) const SEGMENT_MAX: u32 = u32::MAX - 1;
+pub(crate) const SEGMENT_NUMBER_MAX: u32 = u32::MAX - 1;
 
 /// The first bytes of a segment.
 pub(crate) const MAGIC: [u8; 8] = *b"QrtWal\r\n";
@@ -78,7 +78,7 @@ impl RecordKind {
 }
 
 /// Size on disk of a record with this payload.
-pub(crate) fn encoded_bytes(payload_bytes: u32) -> u32 {
+pub(crate) fn encoded_record_bytes(payload_bytes: u32) -> u32 {
     RECORD_HEADER_BYTES + payload_bytes.next_multiple_of(8)
 }
 
@@ -182,7 +182,10 @@ pub(crate) fn encode_record(
     for part in parts {
         buffer.extend_from_slice(part);
     }
-    buffer.resize(start + encoded_bytes(payload_bytes as u32) as usize, 0);
+    buffer.resize(
+        start + encoded_record_bytes(payload_bytes as u32) as usize,
+        0,
+    );
 
     let crc = record_checksum(placement.seed, placement.offset, &buffer[start + 4..]);
     buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
@@ -197,14 +200,14 @@ pub(crate) fn encode_position(position: Position) -> [u8; 16] {
 }
 
 /// Reads the position at the start of a payload. `None` if the payload is too short or the index
-/// exceeds [`NUMBER_MAX`].
+/// exceeds [`INDEX_OR_SEQUENCE_MAX`].
 pub(crate) fn decode_position(payload: &[u8]) -> Option<Position> {
     let bytes = payload.get(..16)?;
     let position = Position {
         term: u64_at(bytes, 0),
         index: u64_at(bytes, 8),
     };
-    (position.index <= NUMBER_MAX).then_some(position)
+    (position.index <= INDEX_OR_SEQUENCE_MAX).then_some(position)
 }
 
 /// The header of a segment, which describes the segment and the log before it.
@@ -473,7 +476,7 @@ mod tests {
         let mut record = Vec::new();
         encode_record(&mut record, placement, RecordKind::Vote, &[b"ab", b"c"]);
 
-        assert_eq!(record.len() as u32, encoded_bytes(3));
+        assert_eq!(record.len() as u32, encoded_record_bytes(3));
         assert!(is_checksum_valid(placement.seed, 4096, &record));
         assert!(
             !is_checksum_valid(placement.seed, 4104, &record),

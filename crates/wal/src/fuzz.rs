@@ -6,7 +6,8 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use crate::format::{
-    self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_checksum_seed,
+    self, HEADER_BLOCK_BYTES, INDEX_OR_SEQUENCE_MAX, RECORD_HEADER_BYTES, encoded_record_bytes,
+    segment_checksum_seed,
 };
 use crate::names::file_name;
 use crate::sim::SimDisk;
@@ -210,7 +211,7 @@ fn fix_checksums(file: &mut [u8]) {
             break;
         };
         // The checksum also covers the padding after the payload, as far as the file contains it.
-        let padded_end = offset + encoded_bytes(payload_bytes) as usize;
+        let padded_end = offset + encoded_record_bytes(payload_bytes) as usize;
         let end = padded_end.clamp(payload_end, file.len());
         format::set_record_checksum(seed, offset as u32, &mut file[offset..end]);
         offset = end;
@@ -279,7 +280,10 @@ fn check_recovery(disk: &SimDisk) {
     assert_eq!(read_contents(&wal), contents);
 
     // The last entry has the largest index, so nothing can be appended.
-    if contents.last.is_some_and(|last| last.index == NUMBER_MAX) {
+    if contents
+        .last
+        .is_some_and(|last| last.index == INDEX_OR_SEQUENCE_MAX)
+    {
         return;
     }
 
@@ -381,7 +385,7 @@ mod tests {
             reason.trim().to_owned()
         };
 
-        let out_of_range = format::encode_position(Position::new(1, NUMBER_MAX + 1));
+        let out_of_range = format::encode_position(Position::new(1, INDEX_OR_SEQUENCE_MAX + 1));
         let first = format::encode_position(Position::new(1, 1));
         assert_eq!(
             rejection_reason(&header, &[(RecordKind::Entry, &out_of_range)]),
@@ -413,7 +417,7 @@ mod tests {
         }
 
         let mut invalid_sequence = header.clone();
-        invalid_sequence.state.next_sequence = NUMBER_MAX + 1;
+        invalid_sequence.state.next_sequence = INDEX_OR_SEQUENCE_MAX + 1;
         assert_eq!(
             rejection_reason(&invalid_sequence, &[]),
             "the segment's header has an impossible number"

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::OpenError;
-use crate::format::{HEADER_BLOCK_BYTES, encoded_bytes, entry_payload_bytes};
+use crate::format::{HEADER_BLOCK_BYTES, encoded_record_bytes, entry_payload_bytes};
 
 /// Largest size of a segment in bytes; offsets within a segment have 32 bits.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -123,7 +123,7 @@ impl Options {
         }
 
         // The bytes that a segment with a single entry needs besides the payload.
-        let overhead = HEADER_BLOCK_BYTES + encoded_bytes(entry_payload_bytes(0));
+        let overhead = HEADER_BLOCK_BYTES + encoded_record_bytes(entry_payload_bytes(0));
         if self.max_record_bytes as u64 > MAX_SEGMENT_BYTES - u64::from(overhead) {
             return reject(format!(
                 "an entry of max_record_bytes ({}) does not fit into a segment of {MAX_SEGMENT_BYTES} bytes",

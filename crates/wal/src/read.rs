@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::disk::DiskFile;
 use crate::format::{
     ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position,
-    encoded_bytes, entry_payload_bytes, is_checksum_valid, segment_checksum_seed,
+    encoded_record_bytes, entry_payload_bytes, is_checksum_valid, segment_checksum_seed,
 };
 use crate::index::Durability;
 use crate::names::file_name;
@@ -116,7 +116,7 @@ fn locate_entry(
 }
 
 fn record_end(location: Location) -> u32 {
-    location.offset + encoded_bytes(entry_payload_bytes(location.payload_bytes as usize))
+    location.offset + encoded_record_bytes(entry_payload_bytes(location.payload_bytes as usize))
 }
 
 /// Reads entries of one segment, sorted by offset, with a single read.

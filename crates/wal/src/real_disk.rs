@@ -331,7 +331,7 @@ mod tests {
     fn reports_deletions(dir: &Path) -> bool {
         let need = quorate_needs::Need {
             what: "a file system that reports the deletion of an open file",
-            cure: "set TMPDIR to a directory on ext4, XFS or tmpfs",
+            how_to_get: "set TMPDIR to a directory on ext4, XFS or tmpfs",
         };
 
         let path = dir.join("probe");

@@ -37,8 +37,9 @@ use std::time::Instant;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, WriteError};
 use crate::format::{
-    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX,
-    SegmentHeader, contains_fake_record, encoded_bytes, segment_checksum_seed,
+    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, INDEX_OR_SEQUENCE_MAX, LogState,
+    SEGMENT_NUMBER_MAX, SegmentHeader, contains_fake_record, encoded_record_bytes,
+    segment_checksum_seed,
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_segment_number};
@@ -324,7 +325,7 @@ fn open_segment(
         )));
     }
 
-    if number > SEGMENT_MAX || header.state.next_sequence > NUMBER_MAX {
+    if number > SEGMENT_NUMBER_MAX || header.state.next_sequence > INDEX_OR_SEQUENCE_MAX {
         return Err(damaged("the segment's header has an impossible number"));
     }
     let valid_sizes = HEADER_BLOCK_BYTES..=MAX_SEGMENT_BYTES as u32;
@@ -432,7 +433,7 @@ fn replay_segment(
             .map_err(|error| damaged(tail.end, &error.to_string()))?;
         max_index = max_index.max(entry_index);
         has_fake_record |= contains_fake_record(record.payload);
-        tail.end += encoded_bytes(payload_bytes);
+        tail.end += encoded_record_bytes(payload_bytes);
     }
 
     Ok(SegmentSummary {

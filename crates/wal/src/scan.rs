@@ -4,7 +4,7 @@ use std::io;
 
 use crate::disk::DiskFile;
 use crate::format::{
-    HEADER_BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, encoded_bytes,
+    HEADER_BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, encoded_record_bytes,
     is_checksum_valid, zeros_end,
 };
 
@@ -27,7 +27,7 @@ impl ScannedRecord<'_> {
         let (header_bytes, rest) = bytes.split_first_chunk()?;
         let header = RecordHeader::parse(header_bytes).ok()?;
         let payload = rest.get(..header.payload_bytes as usize)?;
-        let record = bytes.get(..encoded_bytes(header.payload_bytes) as usize)?;
+        let record = bytes.get(..encoded_record_bytes(header.payload_bytes) as usize)?;
 
         is_checksum_valid(seed, offset, record).then_some(ScannedRecord {
             kind: header.kind,
@@ -110,7 +110,7 @@ impl<'a> SegmentScanner<'a> {
         }
 
         let seed = self.seed;
-        let count = encoded_bytes(header.payload_bytes);
+        let count = encoded_record_bytes(header.payload_bytes);
         let record = ScannedRecord::parse(self.read_bytes(offset, count)?, seed, offset);
         Ok(record.ok_or("the checksum of a record is wrong"))
     }

@@ -15,8 +15,8 @@ use parking_lot::{Condvar, Mutex};
 use crate::cache::TailCache;
 use crate::disk::Disk;
 use crate::error::OpenError;
+use crate::format::INDEX_OR_SEQUENCE_MAX;
 use crate::format::MAX_STATE_BYTES;
-use crate::format::NUMBER_MAX;
 use crate::index::{Durability, IndexError};
 use crate::options::{Drive, Options, Recovery, Stats};
 use crate::read::ReadPlan;
@@ -413,9 +413,9 @@ fn check_entries(
 
 /// Rejects indexes with which the log could not be opened again.
 fn check_index(position: Position) -> io::Result<()> {
-    if position.index > NUMBER_MAX {
+    if position.index > INDEX_OR_SEQUENCE_MAX {
         return Err(invalid_input(format!(
-            "entry {position} exceeds the largest possible index, {NUMBER_MAX}"
+            "entry {position} exceeds the largest possible index, {INDEX_OR_SEQUENCE_MAX}"
         )));
     }
     Ok(())

@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 use crate::disk::Disk;
 use crate::error::{LogFailure, WriteError};
 use crate::format::{
-    HEADER_BLOCK_BYTES, LogState, NUMBER_MAX, PAGE_BYTES, RECORD_HEADER_BYTES, RecordKind,
-    RecordPlacement, SEGMENT_MAX, SegmentHeader, contains_fake_record, encode_position,
-    encode_record, encoded_bytes, entry_payload_bytes, segment_checksum_seed, zeros_end,
+    HEADER_BLOCK_BYTES, INDEX_OR_SEQUENCE_MAX, LogState, PAGE_BYTES, RECORD_HEADER_BYTES,
+    RecordKind, RecordPlacement, SEGMENT_NUMBER_MAX, SegmentHeader, contains_fake_record,
+    encode_position, encode_record, encoded_record_bytes, entry_payload_bytes,
+    segment_checksum_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
 use crate::recovery::LogEnd;
@@ -42,7 +43,7 @@ const WRITE_BYTES: usize = 4 << 20;
 const REPEAT_VOTE_BYTES: u32 = 64 << 10;
 /// Interval between warnings about a full disk.
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// Why a log accepts no more records: see [`NUMBER_MAX`] and [`SEGMENT_MAX`].
+/// Why a log accepts no more records: see [`INDEX_OR_SEQUENCE_MAX`] and [`SEGMENT_NUMBER_MAX`].
 pub(crate) const NUMBERS_EXHAUSTED_MESSAGE: &str =
     "the log has run out of segment or record numbers";
 
@@ -398,7 +399,9 @@ impl Writer {
     /// Ends the active segment and starts the next one, which has room for a record of this size.
     fn rotate_segment(&mut self, record_bytes: u32) -> Result<(), WriteError> {
         self.sync()?;
-        if self.active_segment().number >= SEGMENT_MAX || self.state.next_sequence > NUMBER_MAX {
+        if self.active_segment().number >= SEGMENT_NUMBER_MAX
+            || self.state.next_sequence > INDEX_OR_SEQUENCE_MAX
+        {
             return Err(WriteError::Fatal(std::io::Error::other(
                 NUMBERS_EXHAUSTED_MESSAGE,
             )));
@@ -523,7 +526,7 @@ impl Writer {
 }
 
 fn record_bytes(record: &Record) -> u32 {
-    encoded_bytes(match record {
+    encoded_record_bytes(match record {
         Record::Entry { entry, .. } => entry_payload_bytes(entry.payload.len()),
         Record::Vote(bytes) | Record::Committed(bytes) => bytes.len() as u32,
         Record::Truncate(None) => 0,

@@ -132,12 +132,12 @@ async fn add_samples(store: &Client) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use quorate_surface::{CommandLine, Kind, check};
+    use quorate_surface::{CommandLine, Kind, check_against_listings};
 
     /// Compares the flags with the lists recorded for each release, see tests/surface/README.md.
     #[test]
     fn released_command_line_is_still_accepted() {
         let line = CommandLine::new("library", super::Cli::command());
-        check(Kind::Library, &line.entries()).unwrap();
+        check_against_listings(Kind::Library, &line.entries()).unwrap();
     }
 }

@@ -152,12 +152,12 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use quorate_surface::{CommandLine, Kind, check};
+    use quorate_surface::{CommandLine, Kind, check_against_listings};
 
     /// Compares the commands and flags with those of all releases, see tests/surface/README.md.
     #[test]
     fn released_command_line_is_still_accepted() {
         let line = CommandLine::new("shop", super::Cli::command());
-        check(Kind::Shop, &line.entries()).unwrap();
+        check_against_listings(Kind::Shop, &line.entries()).unwrap();
     }
 }

@@ -161,10 +161,11 @@ fn replace_file(file: &Path, text: &str) -> io::Result<()> {
         }
         temp_file => temp_file?,
     };
-    // `ignore_refusal` tolerates a mount that does not allow changing permissions.
-    let write_result =
-        kv_process::private::ignore_refusal(temp_file.set_permissions(existing.permissions()))
-            .and_then(|()| temp_file.write_all(text.as_bytes()));
+    // `ignore_metadata_change_denied` tolerates a mount that does not allow changing permissions.
+    let write_result = kv_process::private::ignore_metadata_change_denied(
+        temp_file.set_permissions(existing.permissions()),
+    )
+    .and_then(|()| temp_file.write_all(text.as_bytes()));
 
     // A rename must not change the owner of the file, or detach it from other hard links.
     let can_rename = write_result.is_ok()

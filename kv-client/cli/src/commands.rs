@@ -24,10 +24,11 @@ use super::{
     output::{self, RangeView, print},
     permissions::RequiredPermissions,
     range_warning::{
-        count_keys, pause_for_cancel, print_range_note, warn_of_range, warn_of_ranges,
+        count_and_warn_about_range, count_keys, pause_for_cancel, print_range_note,
+        warn_about_txn_ranges,
     },
     script, text,
-    undo_hint::offer_undo,
+    undo_hint::print_undo_hint,
 };
 use kv_client::{
     Client, Config, Error,
@@ -68,17 +69,17 @@ impl Session {
     }
 
     /// Prints the command that reverses the write with this header.
-    pub(super) async fn offer_undo(
+    pub(super) async fn print_undo_hint(
         &self,
         header: Option<&ResponseHeader>,
         key: &[u8],
         range_end: &[u8],
     ) {
-        offer_undo(&self.client, &self.hint_builder(), header, key, range_end).await;
+        print_undo_hint(&self.client, &self.hint_builder(), header, key, range_end).await;
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.
-    pub(super) fn status_client(&self) -> Result<Client, Error> {
+    pub(super) fn connect_for_diagnosis(&self) -> Result<Client, Error> {
         self.global.connect_for_diagnosis(self.config.clone())
     }
 
@@ -202,7 +203,7 @@ impl Session {
                 pause_for_cancel().await;
             }
         } else if should_warn_range {
-            warn_of_range(&self.client, &request, is_confirmed).await;
+            count_and_warn_about_range(&self.client, &request, is_confirmed).await;
         }
 
         let response = self.client.delete_range(request.clone()).await?;
@@ -223,7 +224,7 @@ impl Session {
         let may_be_accident =
             should_warn_all_keys || (should_warn_range && self.caller != Caller::Etcdctl);
         if response.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
-            self.offer_undo(response.header.as_ref(), &request.key, &request.range_end)
+            self.print_undo_hint(response.header.as_ref(), &request.key, &request.range_end)
                 .await;
         }
         result
@@ -255,7 +256,7 @@ impl Session {
         let script = self.read_txn(args)?;
 
         // These are deletions with a second argument, which may not be meant as the end of a range.
-        warn_of_ranges(&script.implicit_ranges).await;
+        warn_about_txn_ranges(&script.implicit_ranges).await;
         let may_delete_all =
             deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
         let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
@@ -270,7 +271,7 @@ impl Session {
             RequiredPermissions::for_request(&Request::RequestTxn(script.request.clone()));
         let response = match self.client.txn(script.request).await.map_err(Failure::from) {
             // The server's error does not name the missing permission, so the hint does.
-            Err(denied) if denied.is_denied() => {
+            Err(denied) if denied.is_permission_denied() => {
                 let hint = Box::pin(required_permissions.into_hint(self.config.clone())).await;
                 return Err(Failure::new(denied.exit, denied.message, hint));
             }
@@ -278,7 +279,7 @@ impl Session {
         };
         if should_warn_all_keys && all_keys::has_deleted_keys(&response) {
             // The range with `ZERO_KEY` as both bounds contains all keys.
-            self.offer_undo(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
+            self.print_undo_hint(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
                 .await;
         }
 

@@ -55,7 +55,7 @@ impl Session {
         args: EndpointArgs,
         default_format: WriteOut,
     ) -> CommandResult {
-        let client = &self.status_client()?;
+        let client = &self.connect_for_diagnosis()?;
         let responses =
             query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
                 kv_client::internals::status_with_downgrade(client, &endpoint).await
@@ -155,7 +155,7 @@ impl Session {
 
         let linearizable = false;
         let members = self
-            .status_client()?
+            .connect_for_diagnosis()?
             .member_list(linearizable)
             .await?
             .members;

@@ -83,7 +83,7 @@ impl Failure {
     }
 
     /// Whether the user lacks a permission.
-    pub(crate) fn is_denied(&self) -> bool {
+    pub(crate) fn is_permission_denied(&self) -> bool {
         self.error_code() == Some(ErrorCode::PermissionDenied)
     }
 

@@ -40,12 +40,12 @@ impl Fields {
         let header = header.copied().unwrap_or_default();
         self.member_or_cluster_id("ClusterID", header.cluster_id)
             .member_or_cluster_id("MemberID", header.member_id)
-            .plain("Revision", header.revision)
-            .plain("RaftTerm", header.raft_term)
+            .unquoted("Revision", header.revision)
+            .unquoted("RaftTerm", header.raft_term)
     }
 
     /// Adds a number or a word.
-    pub(super) fn plain(mut self, name: &str, value: impl Display) -> Fields {
+    pub(super) fn unquoted(mut self, name: &str, value: impl Display) -> Fields {
         // `Plain` escapes control characters. Writing to a string cannot fail.
         let _ = writeln!(self.text, "\"{name}\" : {}", Plain(value));
         self
@@ -53,7 +53,7 @@ impl Fields {
 
     /// Adds text or bytes, in quotes.
     pub(super) fn quoted(self, name: &str, bytes: &[u8]) -> Fields {
-        self.plain(name, quoted(bytes))
+        self.unquoted(name, quoted(bytes))
     }
 
     /// Adds the fields of each item.
@@ -81,7 +81,7 @@ impl Fields {
 
     /// Adds an ID in decimal, and records its position, so that `render` can replace it with `hex`.
     fn id(self, name: &str, decimal: String, hex: String) -> Fields {
-        let mut fields = self.plain(name, &decimal);
+        let mut fields = self.unquoted(name, &decimal);
         let line_end = fields.text.len() - 1;
         let range = line_end - decimal.len()..line_end;
         fields.ids.push(IdSpan { range, hex });
@@ -111,9 +111,9 @@ impl Fields {
     fn key_value_with_prefix(self, prefix: &str, kv: &KeyValue) -> Fields {
         let name = |field: &str| format!("{prefix}{field}");
         self.quoted(&name("Key"), &kv.key)
-            .plain(&name("CreateRevision"), kv.create_revision)
-            .plain(&name("ModRevision"), kv.mod_revision)
-            .plain(&name("Version"), kv.version)
+            .unquoted(&name("CreateRevision"), kv.create_revision)
+            .unquoted(&name("ModRevision"), kv.mod_revision)
+            .unquoted(&name("Version"), kv.version)
             .quoted(&name("Value"), &kv.value)
             .lease_id(&name("Lease"), kv.lease)
     }
@@ -125,8 +125,8 @@ impl Fields {
     fn range(self, response: &RangeResponse) -> Fields {
         self.header(response.header.as_ref())
             .add_each(&response.kvs, Fields::key_value)
-            .plain("More", response.more)
-            .plain("Count", response.count)
+            .unquoted("More", response.more)
+            .unquoted("Count", response.count)
     }
 
     fn put(self, response: &PutResponse) -> Fields {
@@ -136,7 +136,7 @@ impl Fields {
 
     fn del(self, response: &DeleteRangeResponse) -> Fields {
         self.header(response.header.as_ref())
-            .plain("Deleted", response.deleted)
+            .unquoted("Deleted", response.deleted)
             .prev_kvs(&response.prev_kvs)
     }
 
@@ -147,21 +147,21 @@ impl Fields {
         self.header(response.header.as_ref())
             .quoted("Version", response.version.as_bytes())
             .quoted("StorageVersion", response.storage_version.as_bytes())
-            .plain("DBSize", response.db_size)
-            .plain("DBSizeInUse", response.db_size_in_use)
-            .plain("DBSizeQuota", response.db_size_quota)
-            .plain("Leader", response.leader)
-            .plain("IsLearner", response.is_learner)
-            .plain("RaftIndex", response.raft_index)
-            .plain("RaftTerm", response.raft_term)
-            .plain("RaftAppliedIndex", response.raft_applied_index)
-            .plain("Errors", format_args!("[{}]", response.errors.join(" ")))
+            .unquoted("DBSize", response.db_size)
+            .unquoted("DBSizeInUse", response.db_size_in_use)
+            .unquoted("DBSizeQuota", response.db_size_quota)
+            .unquoted("Leader", response.leader)
+            .unquoted("IsLearner", response.is_learner)
+            .unquoted("RaftIndex", response.raft_index)
+            .unquoted("RaftTerm", response.raft_term)
+            .unquoted("RaftAppliedIndex", response.raft_applied_index)
+            .unquoted("Errors", format_args!("[{}]", response.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
             .quoted(
                 "DowngradeTargetVersion",
                 downgrade.target_version.as_bytes(),
             )
-            .plain("DowngradeEnabled", downgrade.enabled)
+            .unquoted("DowngradeEnabled", downgrade.enabled)
             .end_item()
     }
 
@@ -174,9 +174,9 @@ impl Fields {
         error: &str,
     ) -> Fields {
         self.quoted("Endpoint", endpoint.as_bytes())
-            .plain("Health", is_healthy)
-            .plain("Took", took)
-            .plain("Error", error)
+            .unquoted("Health", is_healthy)
+            .unquoted("Took", took)
+            .unquoted("Error", error)
             .end_item()
     }
 
@@ -184,7 +184,7 @@ impl Fields {
     pub(super) fn hash_kv(self, endpoint: &str, response: &HashKvResponse) -> Fields {
         self.header(response.header.as_ref())
             .quoted("Endpoint", endpoint.as_bytes())
-            .plain("Hash", response.hash)
+            .unquoted("Hash", response.hash)
             .end_item()
     }
 
@@ -195,7 +195,7 @@ impl Fields {
             .filter_map(|op| op.response.as_ref());
 
         self.header(response.header.as_ref())
-            .plain("Succeeded", response.succeeded)
+            .unquoted("Succeeded", response.succeeded)
             .add_each(operations, |fields, op| match op {
                 Op::ResponseRange(response) => fields.range(response),
                 Op::ResponsePut(response) => fields.put(response),
@@ -224,7 +224,7 @@ pub(super) fn txn(response: &TxnResponse) -> Fields {
 pub(super) fn watch(response: &WatchResponse) -> Fields {
     Fields::from_header(response.header.as_ref()).add_each(&response.events, |fields, event| {
         fields
-            .plain("Type", event.r#type().as_str_name())
+            .unquoted("Type", event.r#type().as_str_name())
             .prev_kvs(&event.prev_kv)
             .add_each(&event.kv, Fields::key_value)
     })
@@ -241,7 +241,7 @@ pub(super) fn members(header: Option<&ResponseHeader>, members: &[Member]) -> Fi
             .add_each(&member.client_ur_ls, |fields, url| {
                 fields.quoted("ClientURL", url.as_bytes())
             })
-            .plain("IsLearner", member.is_learner)
+            .unquoted("IsLearner", member.is_learner)
             .end_item()
     })
 }
@@ -251,7 +251,7 @@ pub(super) fn alarms(response: &AlarmResponse) -> Fields {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         fields
             .member_or_cluster_id("MemberID", alarm.member_id)
-            .plain("AlarmType", kind)
+            .unquoted("AlarmType", kind)
             .end_item()
     })
 }
@@ -260,7 +260,7 @@ pub(super) fn role(header: Option<&ResponseHeader>, permissions: &[Permission]) 
     Fields::from_header(header).add_each(permissions, |fields, permission| {
         fields
             // etcdctl prints two spaces here.
-            .plain(
+            .unquoted(
                 "PermType",
                 format_args!(" {}", permission.perm_type().as_str_name()),
             )

@@ -97,14 +97,14 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
 
 fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
     Some(match error {
-        ErrorCode::ChangedSinceUndone => {
+        ErrorCode::ChangedSinceRevisionToUndo => {
             "nothing was changed; --keep-later undoes the rest and leaves such keys alone, and --force overwrites them"
         }
         ErrorCode::PartlyUndone => {
             "nothing was changed; if that undo was interrupted, --in-parts continues it"
         }
         ErrorCode::AlreadyUndone => "nothing was changed; this revision has already been undone",
-        ErrorCode::KeepsChanging => {
+        ErrorCode::RepeatedWriteConflicts => {
             "nothing was changed; stop the program that writes it, or leave that key out"
         }
         ErrorCode::UnknownParameter => {
@@ -119,7 +119,7 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::NotUpgraded => {
             "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with"
         }
-        ErrorCode::SortedStream => "omit --stream",
+        ErrorCode::StreamSortUnsupported => "omit --stream",
         ErrorCode::EmptyKey => "use a key that is not empty",
         ErrorCode::RequestTooLarge | ErrorCode::MessageTooLarge => {
             "keep requests below the server's limit, 1.5 MiB by default"
@@ -149,7 +149,7 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
             "create it with `user add root`, and `user grant-role root root`"
         }
         ErrorCode::RootRoleNotExist => "grant it with `user grant-role root root`",
-        ErrorCode::SnapshotRead => {
+        ErrorCode::SnapshotBeingRead => {
             "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete"
         }
         ErrorCode::NoWebApp => {

@@ -121,13 +121,13 @@ impl Session {
             LeaseCommand::TimeToLive { id, keys } => (id, self.lease_time_to_live(id, keys).await),
             LeaseCommand::KeepAlive { id, once } => (id, self.lease_keep_alive(id, once).await),
         };
-        self.with_lease_hint(id, outcome).await
+        self.add_decimal_lease_id_hint(id, outcome).await
     }
 
     /// Lease IDs are hexadecimal on the command line, but decimal in JSON. If the lease was not
     /// found, and its digits are the decimal ID of an existing lease, the hint says so. The command
     /// is never run on that other lease.
-    pub(super) async fn with_lease_hint<T>(
+    pub(super) async fn add_decimal_lease_id_hint<T>(
         &self,
         id: i64,
         mut outcome: Result<T, Failure>,
@@ -169,7 +169,7 @@ impl Session {
                 .fields(|| {
                     Fields::from_header(header)
                         .lease_id("ID", response.id)
-                        .plain("TTL", response.ttl)
+                        .unquoted("TTL", response.ttl)
                 })
                 .protobuf_header_only(header),
         )
@@ -251,7 +251,7 @@ impl Session {
             .fields(|| {
                 Fields::from_header(header)
                     .lease_id("ID", id)
-                    .plain("TTL", ttl)
+                    .unquoted("TTL", ttl)
             })
             .protobuf_header_only(header),
         )
@@ -386,8 +386,8 @@ fn ttl_table(id: i64, response: &LeaseTimeToLiveResponse) -> String {
 fn ttl_fields(response: &LeaseTimeToLiveResponse) -> Fields {
     Fields::from_header(response.header.as_ref())
         .lease_id("ID", response.id)
-        .plain("TTL", response.ttl)
-        .plain("GrantedTTL", response.granted_ttl)
+        .unquoted("TTL", response.ttl)
+        .unquoted("GrantedTTL", response.granted_ttl)
         .add_each(&response.keys, |fields, key| fields.quoted("Key", key))
 }
 

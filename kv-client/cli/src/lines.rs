@@ -71,7 +71,7 @@ static IS_REPL_SCRIPT: AtomicBool = AtomicBool::new(false);
 
 impl SharedStdin {
     /// Records that standard input is a script of commands, and returns its reader.
-    pub(super) fn for_commands() -> SharedStdin {
+    pub(super) fn mark_as_repl_script() -> SharedStdin {
         IS_REPL_SCRIPT.store(true, Ordering::Relaxed);
         SharedStdin
     }

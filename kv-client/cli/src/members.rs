@@ -228,7 +228,7 @@ impl Session {
             MemberCommand::List => {
                 let is_linearizable = action.consistency == Consistency::Linearizable;
                 let response = self
-                    .status_client()?
+                    .connect_for_diagnosis()?
                     .member_list(is_linearizable)
                     .await
                     .map_err(|error| {

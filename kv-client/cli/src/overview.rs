@@ -71,7 +71,7 @@ impl Session {
 
     async fn diagnose(&self, args: EndpointArgs, has_check_flag: bool) -> CommandResult {
         // This client can log in without a leader.
-        let client = self.status_client()?;
+        let client = self.connect_for_diagnosis()?;
         let (report, survey) = tokio::join!(cluster_report(&client), EndpointSurvey::start(self));
 
         let check_exit = match report {

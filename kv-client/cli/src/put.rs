@@ -47,7 +47,7 @@ impl Session {
         }
 
         let response = Box::pin(self.send_put(args.request(value), extra)).await;
-        let response = self.with_lease_hint(args.lease, response).await?;
+        let response = self.add_decimal_lease_id_hint(args.lease, response).await?;
         let outcome = self.show_put(&response, args.prev_kv);
 
         if is_input_empty {
@@ -56,7 +56,7 @@ impl Session {
                 quoted(&args.key)
             );
             let range_end = b"";
-            self.offer_undo(response.header.as_ref(), &args.key, range_end)
+            self.print_undo_hint(response.header.as_ref(), &args.key, range_end)
                 .await;
         }
         outcome

@@ -17,7 +17,7 @@ const CANCEL_WINDOW: Duration = Duration::from_secs(4);
 
 /// Says how many keys the range has. In a terminal, it then leaves time to cancel, unless
 /// `is_confirmed`.
-pub(crate) async fn warn_of_range(
+pub(crate) async fn count_and_warn_about_range(
     client: &Client,
     deletion: &DeleteRangeRequest,
     is_confirmed: bool,
@@ -43,7 +43,7 @@ pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -
 
 /// Warns about the deletions of a transaction. Their keys are not counted, so that the transaction
 /// stays a single request, as in etcdctl.
-pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
+pub(crate) async fn warn_about_txn_ranges(deletions: &[DeleteRangeRequest]) {
     for deletion in deletions {
         print_warning(deletion, None);
     }

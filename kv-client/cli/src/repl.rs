@@ -107,7 +107,7 @@ async fn run_script(
         )
     };
 
-    let mut lines = SharedStdin::for_commands();
+    let mut lines = SharedStdin::mark_as_repl_script();
     let mut exit = Exit::Ok;
     while let Some(line) = tokio::task::block_in_place(|| lines.next_line()).map_err(|error| {
         script_failure(format!("a line of standard input cannot be read: {error}"))

@@ -100,7 +100,7 @@ pub(crate) fn run_and_report(
         };
 
         if let Some(action) = action
-            && failure.is_denied()
+            && failure.is_permission_denied()
             && let Some(hint) = missing_permission_hint(&global, &action).await
         {
             failure = Failure::new(failure.exit, failure.message, hint);

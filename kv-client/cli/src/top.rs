@@ -71,7 +71,7 @@ impl Session {
 
     async fn top_once(&self) -> CommandResult {
         // This client only reads the state of the cluster, and can log in without a leader.
-        let client = self.status_client()?;
+        let client = self.connect_for_diagnosis()?;
         let mut cluster = client.cluster().await?;
         // Only administrators may read the usage statistics. For other users, the report hides
         // the busiest prefixes.
@@ -117,7 +117,7 @@ impl Session {
     async fn run_top_event_loop(&self, terminal: &mut ratatui::DefaultTerminal) -> CommandResult {
         let mut screen = Screen::default();
         let mut key_presses = spawn_key_reader();
-        let mut reports = spawn_report_poller(self.status_client()?);
+        let mut reports = spawn_report_poller(self.connect_for_diagnosis()?);
         let mut usages = self.spawn_usage_poller();
         // A backup can take minutes. Meanwhile, the screen is updated, and key presses are
         // handled.

@@ -14,7 +14,7 @@ use crate::hint_command::{HintCommandBuilder, key_arguments};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the command that reverses the write with this header, which has changed these keys.
-pub(crate) async fn offer_undo(
+pub(crate) async fn print_undo_hint(
     client: &Client,
     hint_builder: &HintCommandBuilder,
     header: Option<&ResponseHeader>,

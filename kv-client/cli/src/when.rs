@@ -126,7 +126,7 @@ impl Session {
     /// Refuses the output of `date +%s` in place of a revision, because a watch would wait for it
     /// forever.
     pub(crate) async fn reject_timestamp_as_revision(&self, revision: i64) -> Result<(), Failure> {
-        let Some(reason) = kv_process::time::mistaken_for_revision(revision) else {
+        let Some(reason) = kv_process::time::unix_timestamp_hint(revision) else {
             return Ok(());
         };
 

@@ -17,7 +17,7 @@ use crate::{
     cluster::membership::changes::ChangeError,
     consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
-    security::auth::{LoginError, PasswordError, VerifyOnly},
+    security::auth::{LoginError, NoSigningKey, PasswordError},
 };
 
 mod cluster;
@@ -86,7 +86,7 @@ pub enum ApiError {
     Password(#[from] PasswordError),
     /// The password is correct, but this node cannot issue tokens.
     #[error(transparent)]
-    VerifyOnly(#[from] VerifyOnly),
+    NoSigningKey(#[from] NoSigningKey),
     /// A user that was created without a password cannot be given one.
     #[error("the user cannot have a password")]
     PasswordlessUser,
@@ -102,7 +102,7 @@ pub enum ApiError {
     NoLeaderKey,
     /// A `RangeStream` request asks for an order other than ascending by key.
     #[error("sorted stream")]
-    SortedStream,
+    StreamSortUnsupported,
     /// The caller is not the leader of the election.
     #[error("not elected")]
     NotElected,
@@ -132,7 +132,7 @@ impl From<LoginError> for ApiError {
         match error {
             LoginError::Refused(error) => error.into(),
             LoginError::Password(error) => error.into(),
-            LoginError::VerifyOnly(error) => error.into(),
+            LoginError::NoSigningKey(error) => error.into(),
         }
     }
 }
@@ -177,7 +177,7 @@ impl Executed {
 
 /// An error as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct ErrorInfo {
     /// gRPC status code.
     pub code: Code,
     /// HTTP status in the REST API.
@@ -191,8 +191,13 @@ pub struct Row {
 }
 
 /// Describes an error after which the request was certainly not executed.
-const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static str) -> Row {
-    Row {
+const fn not_executed(
+    code: Code,
+    http: StatusCode,
+    name: &'static str,
+    message: &'static str,
+) -> ErrorInfo {
+    ErrorInfo {
         code,
         http,
         name,
@@ -202,10 +207,10 @@ const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static
 }
 
 /// Describes an error after which the outcome of the request is unknown.
-const fn unknown(name: &'static str, message: &'static str) -> Row {
+const fn outcome_unknown(name: &'static str, message: &'static str) -> ErrorInfo {
     let code = Code::Unavailable;
     let http = StatusCode::GATEWAY_TIMEOUT;
-    Row {
+    ErrorInfo {
         code,
         http,
         name,
@@ -216,7 +221,7 @@ const fn unknown(name: &'static str, message: &'static str) -> Row {
 
 impl ApiError {
     /// The error as clients see it.
-    pub fn row(&self) -> Row {
+    pub fn info(&self) -> ErrorInfo {
         use StatusCode as Http;
 
         match self {
@@ -228,58 +233,58 @@ impl ApiError {
             ApiError::RequestTooLarge => REQUEST_TOO_LARGE,
             // Not `ResourceExhausted` or 507: clients and proxies retry the gateway's 429, and
             // count a 5xx against the node.
-            ApiError::PrefixQuotaExceeded(_) => row(
+            ApiError::PrefixQuotaExceeded(_) => not_executed(
                 Code::FailedPrecondition,
                 Http::CONFLICT,
                 "prefix_quota_exceeded",
                 messages::PREFIX_QUOTA_EXCEEDED,
             ),
-            ApiError::ReservedRole => row(
+            ApiError::ReservedRole => not_executed(
                 Code::InvalidArgument,
                 Http::BAD_REQUEST,
                 "reserved_role",
                 "quorate: this role name is reserved for prefix quotas",
             ),
-            ApiError::TooManyLeases => row(
+            ApiError::TooManyLeases => not_executed(
                 Code::ResourceExhausted,
                 Http::TOO_MANY_REQUESTS,
                 "too_many_leases",
                 messages::TOO_MANY_LEASES,
             ),
             // etcd's Go client resumes its watches only after `Unavailable`.
-            ApiError::LoginRequired => row(
+            ApiError::LoginRequired => not_executed(
                 Code::Unavailable,
                 Http::UNAUTHORIZED,
                 "login_required",
                 "quorate: authentication has changed, log in and watch again",
             ),
-            ApiError::UnknownCompare => row(
+            ApiError::UnknownCompare => not_executed(
                 Code::InvalidArgument,
                 Http::BAD_REQUEST,
                 "unknown_compare",
                 "quorate: compare with an unknown result or target",
             ),
-            ApiError::Store(_) => row(
+            ApiError::Store(_) => not_executed(
                 Code::Internal,
                 Http::INTERNAL_SERVER_ERROR,
                 "store_failed",
                 "quorate: the store of this node cannot be read, see its log",
             ),
             ApiError::NoMemory => TOO_MANY_REQUESTS,
-            ApiError::InterruptedByCompaction => row(
+            ApiError::InterruptedByCompaction => not_executed(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "overtaken",
                 "quorate: the read was interrupted by compactions, try again",
             ),
-            ApiError::CatchingUp => row(
+            ApiError::CatchingUp => not_executed(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "catching_up",
                 messages::CATCHING_UP,
             ),
             // The only error after which all releases of etcd's Go client repeat a write.
-            ApiError::NoConnection => row(
+            ApiError::NoConnection => not_executed(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "no_connection",
@@ -287,31 +292,31 @@ impl ApiError {
             ),
             // The two login errors avoid etcd's texts: its client library logs in for every stream,
             // and ends a watch permanently on them.
-            ApiError::LoginWithoutLeader(_) => row(
+            ApiError::LoginWithoutLeader(_) => not_executed(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "no_login",
                 "quorate: a login needs a leader, try again",
             ),
-            ApiError::Password(PasswordError::TooMany) => row(
+            ApiError::Password(PasswordError::TooMany) => not_executed(
                 Code::Unavailable,
                 Http::TOO_MANY_REQUESTS,
                 "too_many_logins",
                 messages::TOO_MANY_LOGINS,
             ),
-            ApiError::Password(PasswordError::Unavailable) => row(
+            ApiError::Password(PasswordError::Unavailable) => not_executed(
                 Code::Internal,
                 Http::INTERNAL_SERVER_ERROR,
                 "password_unavailable",
                 "quorate: this node cannot hash passwords now",
             ),
-            ApiError::PasswordlessUser => row(
+            ApiError::PasswordlessUser => not_executed(
                 Code::FailedPrecondition,
                 Http::CONFLICT,
                 "no_password_user",
                 "quorate: the user was created with --no-password, and cannot have a password",
             ),
-            ApiError::VerifyOnly(_) => row(
+            ApiError::NoSigningKey(_) => not_executed(
                 Code::FailedPrecondition,
                 Http::CONFLICT,
                 "verify_only",
@@ -319,44 +324,44 @@ impl ApiError {
             ),
             // In etcd, the lock and election services are clients of the KV service, and the client
             // library drops the gRPC code.
-            ApiError::RefusedInLockService(error) => Row {
+            ApiError::RefusedInLockService(error) => ErrorInfo {
                 code: Code::Unknown,
                 ..core_error_info(*error)
             },
-            ApiError::SessionExpired => row(
+            ApiError::SessionExpired => not_executed(
                 Code::Unknown,
                 Http::CONFLICT,
                 "session_expired",
                 "mutex: session is expired",
             ),
-            ApiError::NoLeaderKey => row(
+            ApiError::NoLeaderKey => not_executed(
                 Code::Unknown,
                 Http::BAD_REQUEST,
                 "leader_missing",
                 "\"leader\" field must be provided",
             ),
-            ApiError::SortedStream => row(
+            ApiError::StreamSortUnsupported => not_executed(
                 Code::Unimplemented,
                 Http::NOT_IMPLEMENTED,
                 "sorted_stream",
-                messages::SORTED_STREAM,
+                messages::STREAM_SORT_UNSUPPORTED,
             ),
-            ApiError::NotElected => row(
+            ApiError::NotElected => not_executed(
                 Code::Unknown,
                 Http::CONFLICT,
                 "not_elected",
                 "election: not leader",
             ),
-            ApiError::NoLeaderElected => row(
+            ApiError::NoLeaderElected => not_executed(
                 Code::Unknown,
                 Http::NOT_FOUND,
                 "no_leader_elected",
                 "election: no leader",
             ),
             ApiError::UnexpectedResponse => UNEXPECTED_RESPONSE,
-            ApiError::AfterWrite(error) => Row {
+            ApiError::AfterWrite(error) => ErrorInfo {
                 executed: Executed::Unknown,
-                ..error.row()
+                ..error.info()
             },
         }
     }
@@ -366,7 +371,7 @@ impl ApiError {
         match self {
             ApiError::PrefixQuotaExceeded(violation) => quota::violation_message(violation),
             ApiError::AfterWrite(error) => error.message(),
-            _ => self.row().message.to_owned(),
+            _ => self.info().message.to_owned(),
         }
     }
 
@@ -377,11 +382,12 @@ impl ApiError {
     }
 }
 
-fn core_error_info(error: kv_core::Error) -> Row {
+fn core_error_info(error: kv_core::Error) -> ErrorInfo {
     use StatusCode as Http;
     use kv_core::Error;
 
-    let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
+    let invalid =
+        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
 
     match error {
         Error::EmptyKey => invalid("empty_key", messages::EMPTY_KEY),
@@ -392,32 +398,32 @@ fn core_error_info(error: kv_core::Error) -> Row {
         Error::InvalidSortOption => {
             invalid("invalid_sort_option", "etcdserver: invalid sort option")
         }
-        Error::KeyNotFound => row(
+        Error::KeyNotFound => not_executed(
             Code::InvalidArgument,
             Http::NOT_FOUND,
             "key_not_found",
             "etcdserver: key not found",
         ),
-        Error::LeaseNotFound => row(
+        Error::LeaseNotFound => not_executed(
             Code::NotFound,
             Http::NOT_FOUND,
             "lease_not_found",
             messages::LEASE_NOT_FOUND,
         ),
-        Error::LeaseExists => row(
+        Error::LeaseExists => not_executed(
             Code::FailedPrecondition,
             Http::CONFLICT,
             "lease_exists",
             "etcdserver: lease already exists",
         ),
         Error::NoSpace => NO_SPACE,
-        Error::Corrupt => row(
+        Error::Corrupt => not_executed(
             Code::DataLoss,
             Http::INTERNAL_SERVER_ERROR,
             "corrupt",
             messages::CORRUPT,
         ),
-        Error::TooManyAlarms => row(
+        Error::TooManyAlarms => not_executed(
             Code::ResourceExhausted,
             Http::TOO_MANY_REQUESTS,
             "too_many_alarms",
@@ -427,19 +433,19 @@ fn core_error_info(error: kv_core::Error) -> Row {
             "nested_too_deep",
             "quorate: transactions are nested too deeply",
         ),
-        Error::LeaseTtlTooLarge => row(
+        Error::LeaseTtlTooLarge => not_executed(
             Code::OutOfRange,
             Http::BAD_REQUEST,
             "lease_ttl_too_large",
             "etcdserver: too large lease TTL",
         ),
-        Error::Compacted => row(
+        Error::Compacted => not_executed(
             Code::OutOfRange,
             Http::GONE,
             "compacted",
             messages::COMPACTED,
         ),
-        Error::FutureRevision => row(
+        Error::FutureRevision => not_executed(
             Code::OutOfRange,
             Http::BAD_REQUEST,
             "future_revision",
@@ -457,12 +463,13 @@ impl ApiError {
     }
 }
 
-fn standby_error_info(error: StandbyError) -> Row {
+fn standby_error_info(error: StandbyError) -> ErrorInfo {
     use StatusCode as Http;
-    let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
+    let conflict =
+        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
 
     match error {
-        StandbyError::NotPromoted => row(
+        StandbyError::NotPromoted => not_executed(
             Code::FailedPrecondition,
             Http::SERVICE_UNAVAILABLE,
             "not_promoted",
@@ -482,7 +489,7 @@ fn standby_error_info(error: StandbyError) -> Row {
         StandbyError::OtherCutover => {
             conflict("other_cutover", "quorate: another cutover has begun")
         }
-        StandbyError::Invalid => row(
+        StandbyError::Invalid => not_executed(
             Code::InvalidArgument,
             Http::BAD_REQUEST,
             "invalid_copy",
@@ -491,11 +498,13 @@ fn standby_error_info(error: StandbyError) -> Row {
     }
 }
 
-fn auth_error_info(error: AuthError) -> Row {
+fn auth_error_info(error: AuthError) -> ErrorInfo {
     use StatusCode as Http;
-    let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
-    let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
-    let unauthorized = |code, name, message| row(code, Http::UNAUTHORIZED, name, message);
+    let invalid =
+        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
+    let conflict =
+        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
+    let unauthorized = |code, name, message| not_executed(code, Http::UNAUTHORIZED, name, message);
 
     match error {
         AuthError::RootUserMissing => {
@@ -527,7 +536,7 @@ fn auth_error_info(error: AuthError) -> Row {
             "permission_not_granted",
             "etcdserver: permission is not granted to the role",
         ),
-        AuthError::PermissionDenied => row(
+        AuthError::PermissionDenied => not_executed(
             Code::PermissionDenied,
             Http::FORBIDDEN,
             "permission_denied",
@@ -552,39 +561,39 @@ fn auth_error_info(error: AuthError) -> Row {
     }
 }
 
-fn propose_error_info(error: ProposeError) -> Row {
+fn propose_error_info(error: ProposeError) -> ErrorInfo {
     match error {
         ProposeError::NoLeader => NO_LEADER,
         ProposeError::TooManyRequests => TOO_MANY_REQUESTS,
         ProposeError::Stopped => STOPPED,
         ProposeError::TooLarge => REQUEST_TOO_LARGE,
         ProposeError::NoSpace => NO_SPACE,
-        ProposeError::NotUnderstood => row(
+        ProposeError::NotUnderstood => not_executed(
             Code::Unimplemented,
             StatusCode::NOT_IMPLEMENTED,
             "not_understood",
             "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes",
         ),
         ProposeError::WrongAnswer => UNEXPECTED_RESPONSE,
-        ProposeError::TimedOut => unknown("timed_out", "etcdserver: request timed out"),
-        ProposeError::LeaderLost => unknown(
+        ProposeError::TimedOut => outcome_unknown("timed_out", "etcdserver: request timed out"),
+        ProposeError::LeaderLost => outcome_unknown(
             "leader_lost",
             "etcdserver: request timed out, possibly due to previous leader failure",
         ),
-        ProposeError::ConnectionLost => unknown(
+        ProposeError::ConnectionLost => outcome_unknown(
             "connection_lost",
             "etcdserver: request timed out, possibly due to connection lost",
         ),
     }
 }
 
-fn read_barrier_error_info(error: ReadBarrierError) -> Row {
+fn read_barrier_error_info(error: ReadBarrierError) -> ErrorInfo {
     match error {
         ReadBarrierError::NoLeader => NO_LEADER,
         ReadBarrierError::TooManyRequests => TOO_MANY_REQUESTS,
         ReadBarrierError::Stopped => STOPPED,
         // Unlike a write, a read that timed out can be retried, because it changed nothing.
-        ReadBarrierError::TimedOut => row(
+        ReadBarrierError::TimedOut => not_executed(
             Code::Unavailable,
             StatusCode::GATEWAY_TIMEOUT,
             "timed_out",
@@ -593,45 +602,45 @@ fn read_barrier_error_info(error: ReadBarrierError) -> Row {
     }
 }
 
-const REQUEST_TOO_LARGE: Row = row(
+const REQUEST_TOO_LARGE: ErrorInfo = not_executed(
     Code::InvalidArgument,
     StatusCode::PAYLOAD_TOO_LARGE,
     "request_too_large",
     messages::REQUEST_TOO_LARGE,
 );
-const NO_SPACE: Row = row(
+const NO_SPACE: ErrorInfo = not_executed(
     Code::ResourceExhausted,
     StatusCode::INSUFFICIENT_STORAGE,
     "no_space",
     messages::NO_SPACE,
 );
-const UNEXPECTED_RESPONSE: Row = Row {
+const UNEXPECTED_RESPONSE: ErrorInfo = ErrorInfo {
     code: Code::Internal,
     http: StatusCode::INTERNAL_SERVER_ERROR,
     name: "wrong_answer",
     message: "quorate: the response does not match the request: do all nodes run the same release?",
     executed: Executed::Unknown,
 };
-const NO_LEADER: Row = row(
+const NO_LEADER: ErrorInfo = not_executed(
     Code::Unavailable,
     StatusCode::SERVICE_UNAVAILABLE,
     "no_leader",
     messages::NO_LEADER,
 );
-const STOPPED: Row = row(
+const STOPPED: ErrorInfo = not_executed(
     Code::Unavailable,
     StatusCode::SERVICE_UNAVAILABLE,
     "stopped",
     "etcdserver: server stopped",
 );
-const TOO_MANY_REQUESTS: Row = row(
+const TOO_MANY_REQUESTS: ErrorInfo = not_executed(
     Code::ResourceExhausted,
     StatusCode::TOO_MANY_REQUESTS,
     "too_many_requests",
     messages::TOO_MANY_REQUESTS,
 );
 
-impl Row {
+impl ErrorInfo {
     fn to_status(self, message: String) -> Status {
         let mut metadata = HeaderMap::new();
         self.add_metadata(&mut metadata);
@@ -649,15 +658,15 @@ impl Row {
     }
 }
 
-impl From<Row> for Status {
-    fn from(info: Row) -> Status {
+impl From<ErrorInfo> for Status {
+    fn from(info: ErrorInfo) -> Status {
         info.to_status(info.message.to_owned())
     }
 }
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
-        error.row().to_status(error.message())
+        error.info().to_status(error.message())
     }
 }
 
@@ -723,7 +732,7 @@ mod tests {
             ApiError::RefusedInLockService(Error::LeaseNotFound),
             ApiError::SessionExpired,
             ApiError::NoLeaderKey,
-            ApiError::SortedStream,
+            ApiError::StreamSortUnsupported,
             ApiError::NotElected,
             ApiError::NoLeaderElected,
         ];
@@ -750,12 +759,12 @@ mod tests {
         };
         let while_writing = StoreFault::Engine(EngineError::SpaceRanOut(String::new()));
         for fault in [before_writing, while_writing] {
-            assert_eq!(ApiError::from(fault).row().name, "disk_full");
+            assert_eq!(ApiError::from(fault).info().name, "disk_full");
         }
 
         assert_eq!(
             ApiError::from(StoreFault::Damaged(String::new()))
-                .row()
+                .info()
                 .name,
             "store_failed"
         );
@@ -765,7 +774,7 @@ mod tests {
     fn codes_and_messages_match_etcd() {
         let table: Vec<(Code, &str)> = all_errors()
             .iter()
-            .map(|error| error.row())
+            .map(|error| error.info())
             .map(|info| (info.code, info.message))
             .collect();
 
@@ -820,7 +829,7 @@ mod tests {
     #[test]
     fn unknown_outcomes_are_never_reported_as_failures() {
         for error in all_errors() {
-            let info = error.row();
+            let info = error.info();
             let may_have_been_executed = matches!(
                 error,
                 ApiError::UnexpectedResponse
@@ -847,7 +856,7 @@ mod tests {
     #[test]
     fn statuses_carry_the_name_and_the_outcome() {
         for error in all_errors() {
-            let info = error.row();
+            let info = error.info();
             assert_eq!(
                 ErrorCode::from_name(info.name),
                 ErrorCode::from_message(info.message)

@@ -356,7 +356,7 @@ pub(super) async fn first_revision_since(
 /// Rejects a revision that looks like a Unix timestamp without its `@`. Used as a bound, it would
 /// silently include everything or nothing.
 async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Result<i64, Problem> {
-    let Some(reason) = time::mistaken_for_revision(revision) else {
+    let Some(reason) = time::unix_timestamp_hint(revision) else {
         return Ok(revision);
     };
     // A number that looks like a timestamp is valid if the cluster has reached that revision. This

@@ -13,12 +13,12 @@ use super::{
     copy_flags::CopyFlags,
     etcd_flags::EtcdFlags,
     request_limits::{self, RawTxnOps},
-    values::{parse_duration, parse_duration_or_zero, parse_number, parse_reap_after},
+    values::{parse_byte_count, parse_duration, parse_duration_or_zero, parse_reap_after},
 };
 use crate::{
     api::EtcdVersion,
     cluster::leader_transfer::DEFAULT_PRIORITY,
-    data_dir::{last_start::DEFAULT_LISTEN_PEER, storage::CACHES_BYTES},
+    data_dir::{last_start::DEFAULT_LISTEN_PEER, storage::DEFAULT_MEMORY_BUDGET_BYTES},
     security::tls::TlsArgs,
 };
 
@@ -187,11 +187,11 @@ pub struct Args {
         value_name = "BYTES",
         default_value = "0",
         allow_negative_numbers = true,
-        value_parser = parse_number
+        value_parser = parse_byte_count
     )]
     pub quota_backend_bytes: i64,
     /// Maximum size of all caches together, not including the key index
-    #[arg(long, env = "QUORATE_MEMORY_BUDGET", value_name = "BYTES", default_value_t = CACHES_BYTES, value_parser = clap::value_parser!(u64).range(1 << 20..))]
+    #[arg(long, env = "QUORATE_MEMORY_BUDGET", value_name = "BYTES", default_value_t = DEFAULT_MEMORY_BUDGET_BYTES, value_parser = clap::value_parser!(u64).range(1 << 20..))]
     pub memory_budget: u64,
     /// Whether --auto-compaction-retention is a duration or a number of revisions
     #[arg(

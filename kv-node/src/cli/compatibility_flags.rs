@@ -5,7 +5,7 @@ use kv_process::settings::clean as trim_and_unquote;
 use super::ConfigError;
 use crate::{
     format::protocol::{Feature, Formats},
-    node::change_stream::CopyOptions,
+    node::change_stream::ArchiveAndStandbyOptions,
 };
 
 const FLAG: &str = "--compatible-with";
@@ -33,7 +33,10 @@ impl CompatibilityFlags {
 
     /// The newest formats that the node may use. `copy_options` has the settings for the archive
     /// and for standby replication.
-    pub(super) fn formats(&self, copy_options: &CopyOptions) -> Result<Formats, ConfigError> {
+    pub(super) fn formats(
+        &self,
+        copy_options: &ArchiveAndStandbyOptions,
+    ) -> Result<Formats, ConfigError> {
         let Some(release) = self.release() else {
             return Ok(Formats::NEWEST);
         };

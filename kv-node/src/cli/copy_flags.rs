@@ -14,7 +14,7 @@ use kv_client::{
 use kv_process::duration::with_days as parse_duration_with_days;
 
 use super::ConfigError;
-use crate::node::change_stream::{CopyOptions, Upstream};
+use crate::node::change_stream::{ArchiveAndStandbyOptions, Upstream};
 
 /// With a shorter retention, full backups would follow each other without a pause.
 const RETENTION_MIN: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ impl CopyFlags {
     }
 
     /// Checks the flags and reads their files, without contacting the archive or another cluster.
-    pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
+    pub(crate) fn options(&self) -> Result<ArchiveAndStandbyOptions, ConfigError> {
         // The value `none` turns archiving or encryption off for the cluster. An absent flag does
         // not.
         let is_none_keyword = |value: &String| value.trim().eq_ignore_ascii_case("none");
@@ -139,14 +139,14 @@ impl CopyFlags {
             .transpose()
             .map_err(invalid_flag("--archive"))?;
 
-        Ok(CopyOptions {
+        Ok(ArchiveAndStandbyOptions {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
             recipients,
             upstream: self.standby_upstream()?,
             stops_archiving,
             stops_encrypting,
-            ..CopyOptions::default()
+            ..ArchiveAndStandbyOptions::default()
         })
     }
 

@@ -103,7 +103,7 @@ pub(super) fn read_member_identity(dir: &Path) -> Option<Identity> {
 pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     // An unfinished restore is reported here, because the node locks only a subdirectory of a
     // shared directory and would not notice it later. Other errors are reported when it locks.
-    if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_restore_finished(dir) {
+    if let Err(unfinished @ DirError::RestoreUnfinished(_)) = DataDir::check_restore_finished(dir) {
         return Err(unfinished.into());
     }
 
@@ -172,18 +172,19 @@ pub(super) fn describe_restored_member(
 }
 
 /// Merges the description that follows from the current flags with the one from the last start.
-/// `is_dynamic` is whether members find each other with `--join`.
+/// `uses_dns_discovery` is whether members find each other with `--join`.
 pub(super) fn describe_restarted_member(
     identity: &Identity,
     from_flags: LastStart,
-    is_dynamic: bool,
+    uses_dns_discovery: bool,
 ) -> LastStart {
     let stored_member = identity.members.get(&identity.node_id);
     let cluster = ClusterContext {
-        is_dynamic,
+        uses_dns_discovery,
         has_peers: identity.members.len() > 1,
         // `advertised_peer_urls` is only set once `member update` has replaced the peer URLs.
-        is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
+        has_updated_peer_urls: stored_member
+            .is_some_and(|member| !member.advertised_peer_urls.is_empty()),
     };
 
     // If the directory has no record of the last start, infer one from the stored membership.
@@ -207,7 +208,7 @@ pub(super) fn describe_restarted_member(
     let peer = last
         .peer
         .resolve_peer_urls(from_flags.peer.clone(), cluster);
-    if peer.urls != from_flags.peer.urls && !cluster.is_updated {
+    if peer.urls != from_flags.peer.urls && !cluster.has_updated_peer_urls {
         tracing::info!(
             peer_urls = peer.urls.join(","),
             "keeping the address in the data directory: a new --initial-advertise-peer-urls or `member update` changes it"

@@ -42,9 +42,10 @@ impl Args {
 
         let listen_client_urls =
             [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
-        let listen_client = urls::listen(&listen_client_urls, "--listen-client-urls")?;
-        let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
-        let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
+        let listen_client = urls::parse_listen_urls(&listen_client_urls, "--listen-client-urls")?;
+        let listen_metrics =
+            urls::parse_listen_urls(&self.listen_metrics_urls, "--listen-metrics-urls")?;
+        let listen_peer = urls::parse_listen_urls(&self.listen_peer_urls, "--listen-peer-urls")?;
         self.check_demo_is_local(&listen_peer)?;
 
         let from_flags = self.describe_member(&listen_client, &listen_peer)?;
@@ -59,8 +60,8 @@ impl Args {
                 persisted::describe_restored_member(restored_member, from_flags)?
             }
             (None, Some(identity)) => {
-                let is_dynamic = !self.join.is_empty();
-                persisted::describe_restarted_member(identity, from_flags, is_dynamic)
+                let uses_dns_discovery = !self.join.is_empty();
+                persisted::describe_restarted_member(identity, from_flags, uses_dns_discovery)
             }
             (None, None) => from_flags,
         };
@@ -149,16 +150,16 @@ impl Args {
             auth,
             browsers,
             audit: self.audit.options(),
-            copies: archive_and_standby,
+            archive_and_standby,
             compatible_with: self.compatibility.release().map(str::to_owned),
             formats,
             memory_budget: self.memory_budget,
-            measures_calls: self.metrics == "extensive",
+            records_grpc_durations: self.metrics == "extensive",
             injects_faults: self.demo,
-            names: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
-            resources: crate::runtime::resources::sample_process,
+            name_resolver: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
+            sample_resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
-            diagnoses: true,
+            runs_diagnostics: true,
             flags_to_persist: Some(local_member),
         })
     }

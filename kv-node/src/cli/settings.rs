@@ -11,7 +11,7 @@ use crate::{
     format::protocol::Formats,
     node::{
         Limits,
-        change_stream::CopyOptions,
+        change_stream::ArchiveAndStandbyOptions,
         env::Env,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },
@@ -92,7 +92,7 @@ pub struct Settings {
     /// The audit log; `None` if there is none.
     pub audit: Option<AuditOptions>,
     /// Where changes are archived, and which cluster this one replicates, if any.
-    pub copies: CopyOptions,
+    pub archive_and_standby: ArchiveAndStandbyOptions,
     /// The release that must remain able to run this member.
     pub compatible_with: Option<String>,
     /// The newest formats that the node uses.
@@ -100,17 +100,17 @@ pub struct Settings {
     /// The size of all caches together, in bytes.
     pub memory_budget: u64,
     /// Whether the metrics have the durations of gRPC calls.
-    pub measures_calls: bool,
+    pub records_grpc_durations: bool,
     /// Whether `quorate demo` may inject faults.
     pub injects_faults: bool,
     /// The resolver that [`Env::dial`] uses for the names of peers.
-    pub names: Arc<CachingResolver>,
+    pub name_resolver: Arc<CachingResolver>,
     /// Measures the memory and the CPU time of the process.
-    pub resources: fn() -> Resources,
+    pub sample_resources: fn() -> Resources,
     /// How many more files can be created in a directory.
     pub free_inodes: fn(&std::path::Path) -> Option<u64>,
     /// Whether the node probes its links to peers and logs problems. Off only in simulations.
-    pub diagnoses: bool,
+    pub runs_diagnostics: bool,
     /// The name, zone and URLs to save in the data directory for the next start. `None` if the
     /// settings come from a `Config` rather than from flags.
     pub(crate) flags_to_persist: Option<LastStart>,

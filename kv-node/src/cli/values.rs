@@ -6,7 +6,7 @@ use std::time::Duration;
 const REAP_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// A number in one of the forms that etcd accepts: `8589934592`, `8_589_934_592` or `0x200000000`.
-pub(super) fn parse_number(text: &str) -> Result<i64, &'static str> {
+pub(super) fn parse_byte_count(text: &str) -> Result<i64, &'static str> {
     let digits = text.replace('_', "");
     let parsed = match digits.strip_prefix("0x").or(digits.strip_prefix("0X")) {
         Some(hexadecimal) => i64::from_str_radix(hexadecimal, 16),

@@ -17,10 +17,10 @@ use super::{
 use crate::{
     consensus::{
         health::{
+            count_consecutive,
             disk::WriteSample,
             limits,
             local::{LocalProgress, ProgressSample},
-            next_streak,
         },
         peer::network::Network,
         raft::{
@@ -62,11 +62,12 @@ impl HealthMonitor {
                 std::mem::replace(&mut chunks_sent, snapshot_transfers.chunks_read());
             let is_sending_snapshot =
                 chunks_sent > chunks_before || snapshot_transfers.is_verifying();
-            self.membership.tick(is_sending_snapshot);
+            self.membership
+                .update_health_and_wake_autopilot(is_sending_snapshot);
 
             let sample = self.sample();
             let is_leader_call_overdue = self.check_for_overdue_leader_call(&mut followed_term);
-            low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
+            low_space_ticks = count_consecutive(low_space_ticks, self.space.is_disk_low());
 
             let mut progress = self.progress.lock();
             progress.tick(sample);

@@ -205,7 +205,7 @@ pub enum DirError {
          `quorate snapshot restore` or `quorate recover` again until it succeeds, or wait for it if it is still running. \
          To start without the data instead, move the directory aside"
     )]
-    Unfinished(PathBuf),
+    RestoreUnfinished(PathBuf),
     /// The directory cannot be shared, because it contains the data of a node that did not share
     /// it.
     #[error(
@@ -305,12 +305,12 @@ impl DataDir {
     /// Checks that no restore into a directory is running, or was interrupted.
     ///
     /// # Errors
-    /// [`DirError::Unfinished`], or if the directory cannot be examined.
+    /// [`DirError::RestoreUnfinished`], or if the directory cannot be examined.
     pub(crate) fn check_restore_finished(path: &Path) -> Result<(), DirError> {
         let path = path.to_owned();
-        match incidents::record_if_failed(&path, "examine", PendingRestore::is_marked(&path)) {
+        match incidents::record_if_failed(&path, "examine", PendingRestore::is_unfinished(&path)) {
             Ok(false) => Ok(()),
-            Ok(true) => Err(DirError::Unfinished(path)),
+            Ok(true) => Err(DirError::RestoreUnfinished(path)),
             Err(source) => Err(DirError::Io { path, source }),
         }
     }

@@ -33,11 +33,11 @@ pub struct AdvertisedUrls {
 pub(crate) struct ClusterContext {
     /// Members find each other through DNS (`--join`), as containers do, whose host names are their
     /// addresses.
-    pub is_dynamic: bool,
+    pub uses_dns_discovery: bool,
     /// There are other members, which know this one by its URLs.
     pub has_peers: bool,
     /// A client has given this member its URLs (`member update`).
-    pub is_updated: bool,
+    pub has_updated_peer_urls: bool,
 }
 
 /// Where a node listens for peers unless it is told otherwise.
@@ -69,7 +69,7 @@ impl AdvertisedUrls {
             // URLs in the flag take effect, unless they are left over from before a restore.
             from_flags.urls == self.stale
         } else if !self.is_derived
-            || context.is_updated
+            || context.has_updated_peer_urls
             || from_flags.listen == [DEFAULT_LISTEN_PEER]
         {
             // Derived URLs do not replace those that an operator or a client has given. The default
@@ -78,13 +78,13 @@ impl AdvertisedUrls {
         } else if from_flags.listen == self.listen {
             // The listen URLs are the same, so only the host name can have changed. The new name is
             // adopted only with `--join`, where host names are the members' addresses.
-            !context.is_dynamic
+            !context.uses_dns_discovery
         } else {
             // The operator has moved the node, unless it only listens on more addresses than
             // before.
             let listens_on_more_addresses = from_flags.listen.iter().all(|url| is_wildcard(url))
                 && schemes_and_ports(&self.urls) == schemes_and_ports(&from_flags.listen);
-            listens_on_more_addresses && context.has_peers && !context.is_dynamic
+            listens_on_more_addresses && context.has_peers && !context.uses_dns_discovery
         };
 
         if keeps_stored {
@@ -105,7 +105,7 @@ impl AdvertisedUrls {
         let has_other_ports = schemes_and_ports(&urls) != schemes_and_ports(&from_flags.listen)
             && !from_flags.listen.iter().any(|url| is_wildcard(url));
         AdvertisedUrls {
-            is_derived: context.is_dynamic || has_other_ports || urls == from_flags.urls,
+            is_derived: context.uses_dns_discovery || has_other_ports || urls == from_flags.urls,
             listen: urls.clone(),
             urls,
             stale: Vec::new(),
@@ -155,11 +155,11 @@ mod tests {
             ..alone
         };
         let dns_cluster = ClusterContext {
-            is_dynamic: true,
+            uses_dns_discovery: true,
             ..static_cluster
         };
         let after_member_update = ClusterContext {
-            is_updated: true,
+            has_updated_peer_urls: true,
             ..dns_cluster
         };
 
@@ -231,7 +231,7 @@ mod tests {
             ..ClusterContext::default()
         };
         let dns_cluster = ClusterContext {
-            is_dynamic: true,
+            uses_dns_discovery: true,
             ..static_cluster
         };
 

@@ -50,7 +50,7 @@ fn try_restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<
         return Ok(());
     }
 
-    private::hand_over_entries(data_dir, |name| {
+    private::chown_entries_to_dir_owner(data_dir, |name| {
         CREATED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))

@@ -240,7 +240,7 @@ impl SpaceMonitor {
 
     /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits
     /// until the store writes again.
-    pub(crate) async fn make_room(&self) {
+    pub(crate) async fn release_reserve_if_disk_full(&self) {
         let needs_space = true;
         self.adjust_reserve(needs_space).await;
         let wait_deadline = Instant::now() + RESUME_TIMEOUT;
@@ -326,14 +326,14 @@ impl SpaceMonitor {
     }
 
     /// Compares the size of the store with the quota now, instead of at the next periodic check.
-    pub(crate) fn measure_store(&self) {
+    pub(crate) fn check_disk_usage_against_quota(&self) {
         let used_bytes = self.counted_disk_bytes();
         self.is_disk_usage_at_quota
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
     }
 
     fn check_disk(&self, dir: &Path, free_bytes: std::io::Result<u64>) {
-        self.measure_store();
+        self.check_disk_usage_against_quota();
         let free = match free_bytes {
             Ok(free) => free,
             Err(error) => {

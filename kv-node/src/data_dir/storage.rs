@@ -30,7 +30,7 @@ pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError
 pub(crate) const SALVAGE_HINT: &str = "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
 
 /// Default of `--memory-budget`.
-pub(crate) const CACHES_BYTES: u64 = 64 << 20;
+pub(crate) const DEFAULT_MEMORY_BUDGET_BYTES: u64 = 64 << 20;
 
 /// Size of a segment of the log. Space is taken and freed in whole segments, and a start reads the
 /// last one to its end.
@@ -196,7 +196,7 @@ pub(crate) fn open_log(
 pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     open_store_with_options(
         dir,
-        CacheSizes::from_budget(CACHES_BYTES).store_options(cluster_id),
+        CacheSizes::from_budget(DEFAULT_MEMORY_BUDGET_BYTES).store_options(cluster_id),
         Formats::NEWEST.store,
     )
 }

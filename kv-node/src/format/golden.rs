@@ -502,7 +502,7 @@ fn cluster_configs_and_large_copies_match_golden_file() {
                     ids: vec![7, -1],
                     now_ms: 0,
                 }),
-                keys_until: Some(9),
+                key_revision_max: Some(9),
             },
         ),
         (

@@ -183,10 +183,10 @@ fn decode_body<'a>(
             }));
         }
         (REVOCATION_VERSION, _) => {
-            let (keys_until, command) = frame::deserialize(body)?;
+            let (key_revision_max, command) = frame::deserialize(body)?;
             return Ok(LogCommand::RevokeLeases {
                 command,
-                keys_until,
+                key_revision_max,
             });
         }
         _ => {}
@@ -202,7 +202,7 @@ fn decode_body<'a>(
 ///
 /// # Errors
 /// See [`FormatError`].
-pub(crate) fn decode_whole_command(frame: &Bytes) -> Result<Command, FormatError> {
+pub(crate) fn decode_command_with_origin(frame: &Bytes) -> Result<Command, FormatError> {
     match decode_command(frame)? {
         LogCommand::Plain(command) | LogCommand::Copy { command, .. } => Ok(command),
         _ => super::decode(frame),
@@ -242,8 +242,8 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
         }
         LogCommand::RevokeLeases {
             command,
-            keys_until,
-        } => frame::encode(REVOCATION_VERSION, &(keys_until, command)),
+            key_revision_max,
+        } => frame::encode(REVOCATION_VERSION, &(key_revision_max, command)),
         LogCommand::Copy { command, authors } => frame::encode(COPY_VERSION, &(authors, command)),
         LogCommand::CopyLarge { revision, authors } => {
             frame::encode(LARGE_COPY_VERSION, &(authors, revision))
@@ -267,11 +267,15 @@ mod tests {
     fn commands_round_trip() {
         for (name, command) in samples::commands() {
             let frame = encode(&command).unwrap();
-            assert_eq!(decode_whole_command(&frame).unwrap(), command, "{name}");
+            assert_eq!(
+                decode_command_with_origin(&frame).unwrap(),
+                command,
+                "{name}"
+            );
 
             let with_origin = command.sent(Caller::Anonymous, UNIX_MS, "10.0.0.1".into());
             assert_eq!(
-                decode_whole_command(&encode(&with_origin).unwrap()).unwrap(),
+                decode_command_with_origin(&encode(&with_origin).unwrap()).unwrap(),
                 with_origin,
                 "{name}"
             );

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use crate::{
     cluster::status::Check,
-    format::types::log_summary::TERMS_MAX,
+    format::types::log_summary::SHORT_SUMMARY_TERMS_MAX,
     node::{Node, maintenance::backup::log_terms},
     runtime::blocking::spawn_blocking,
 };
@@ -36,7 +36,7 @@ const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The validated flags for the archive, encryption and standby replication.
 #[derive(Clone)]
-pub struct CopyOptions {
+pub struct ArchiveAndStandbyOptions {
     /// Where the leader uploads changes.
     pub archive: Option<Archive>,
     /// `--archive none`.
@@ -53,9 +53,9 @@ pub struct CopyOptions {
     pub entry_bytes_max: usize,
 }
 
-impl Default for CopyOptions {
-    fn default() -> CopyOptions {
-        CopyOptions {
+impl Default for ArchiveAndStandbyOptions {
+    fn default() -> ArchiveAndStandbyOptions {
+        ArchiveAndStandbyOptions {
             archive: None,
             stops_archiving: false,
             retention: Duration::ZERO,
@@ -143,13 +143,13 @@ impl Node {
         let applied = self.store().applied()?.index;
         let mut log = log_terms(self.inner.peer_logs.history())?.truncate_to(applied)?;
 
-        // Release 0.1.4 could drop `TERMS_MAX` terms from the middle of the list. The term before
+        // Release 0.1.4 could drop `SHORT_SUMMARY_TERMS_MAX` terms from the middle of the list. The term before
         // such a gap would seem to include the entries of the dropped terms, so keep only the terms
         // after the last gap.
         let last_before_gap = log
             .terms
             .windows(2)
-            .rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64);
+            .rposition(|pair| pair[1].number >= pair[0].number + SHORT_SUMMARY_TERMS_MAX as u64);
         if let Some(last_before_gap) = last_before_gap {
             log.terms.drain(..=last_before_gap);
         }
@@ -158,8 +158,8 @@ impl Node {
 
     /// The status of the archive and of standby replication on this node.
     #[doc(hidden)]
-    pub fn copies(&self) -> Copies {
-        let mut copies = self.inner.copy_reports.lock().clone();
+    pub fn archive_and_standby_report(&self) -> Copies {
+        let mut copies = self.inner.archive_and_standby_status.lock().clone();
         // The lineage identifies the sequence of revisions that a cluster shares with its standbys.
         copies.history = self
             .cluster_config()

@@ -170,7 +170,7 @@ impl Node {
     /// a cluster configuration.
     pub(super) fn has_data_from_another_cluster(&self) -> bool {
         self.inner.restored_from.is_some()
-            || self.inner.has_upstream
+            || self.inner.has_standby_of_flag
             || Epoch::from_revision(self.store().revision()) > Epoch::FIRST
     }
 

@@ -41,7 +41,7 @@ pub struct Env {
 impl Env {
     /// The real disk, network and clocks.
     pub fn real() -> Env {
-        Env::with_storage_options(storage::CACHES_BYTES, Formats::NEWEST.store)
+        Env::with_storage_options(storage::DEFAULT_MEMORY_BUDGET_BYTES, Formats::NEWEST.store)
     }
 
     /// Like [`Env::real`], with caches of this total size, and this format for a new store.

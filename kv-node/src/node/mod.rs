@@ -146,7 +146,7 @@ pub(crate) struct NodeInner {
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<AuditLog>,
-    pub(crate) copy_reports: change_stream::ArchiveAndStandbyStatus,
+    pub(crate) archive_and_standby_status: change_stream::ArchiveAndStandbyStatus,
     /// The cluster that this one is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
@@ -156,7 +156,7 @@ pub(crate) struct NodeInner {
     pub(crate) last_led_at: Mutex<Option<Instant>>,
     /// Maps revisions to the times at which they were written. Locked while it reads new ones.
     pub(crate) revision_times: Mutex<TimeResolver>,
-    pub(crate) has_upstream: bool,
+    pub(crate) has_standby_of_flag: bool,
     pub(crate) started_at: Instant,
     /// For how long the log and the store have made no progress.
     pub(crate) progress: Arc<Mutex<LocalProgress>>,

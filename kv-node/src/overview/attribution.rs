@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{
     units::percent,
-    usage::{KeySizes, SHOWN},
+    usage::{KeySizes, LIST_LENGTH_MAX},
 };
 use crate::{
     data_dir::allowance::memory_charge_bytes,
@@ -232,18 +232,21 @@ pub(super) fn top_holders(mut counts: Vec<(ClientId, u64)>) -> Vec<Holder> {
     counts.retain(|(_, count)| *count > 0);
     counts.sort_by_key(|(_, count)| Reverse(*count));
 
-    let holders = counts.into_iter().take(SHOWN).map(|(client, count)| {
-        let (kind, name) = match client {
-            ClientId::User(name) => ("user", name.to_string()),
-            ClientId::Address(address) => ("address", address.to_string()),
-            ClientId::Unknown => ("unknown", String::new()),
-        };
+    let holders = counts
+        .into_iter()
+        .take(LIST_LENGTH_MAX)
+        .map(|(client, count)| {
+            let (kind, name) = match client {
+                ClientId::User(name) => ("user", name.to_string()),
+                ClientId::Address(address) => ("address", address.to_string()),
+                ClientId::Unknown => ("unknown", String::new()),
+            };
 
-        let mut holder = Holder::default();
-        holder.kind = kind.to_owned();
-        holder.name = name;
-        holder.count = count;
-        holder
-    });
+            let mut holder = Holder::default();
+            holder.kind = kind.to_owned();
+            holder.name = name;
+            holder.count = count;
+            holder
+        });
     holders.collect()
 }

@@ -69,7 +69,7 @@ impl Overview {
                 .clients
                 .as_ref()
                 .map_or(0, Clients::connections_refused),
-            resources: (environment.resources)(),
+            resources: (environment.sample_resources)(),
         }
     }
 
@@ -126,7 +126,7 @@ impl Overview {
                 backup_failure: instruments.backup_failure(),
             },
             // The status of the archive and of standby replication.
-            copies: Some(node.copies()),
+            copies: Some(node.archive_and_standby_report()),
             compatible_with: node.inner.compatible_with.clone(),
             reached_limits: reached_limits(node),
             ballot: instruments.last_vote(),
@@ -152,7 +152,8 @@ impl Overview {
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
         let storage_faults = StorageFaults {
             is_log_full: node.wal().stats().stalled_for.is_some(),
-            is_apply_stalled: node.inner.progress.lock().apply_stall_ticks() >= limits::APPLY_STALL,
+            is_apply_stalled: node.inner.progress.lock().apply_stall_ticks()
+                >= limits::APPLY_STALL_TICKS,
         };
 
         let certificate_files: Vec<_> = environment.certificates.files_in_use().collect();

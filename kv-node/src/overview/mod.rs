@@ -85,10 +85,10 @@ pub(crate) struct NodeEnvironment {
     pub(crate) shares_data_dir: bool,
     pub(crate) free_bytes: FreeBytesFn,
     pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,
-    pub(crate) resources: fn() -> Resources,
+    pub(crate) sample_resources: fn() -> Resources,
     /// The connections to the node's client ports. A simulated node has none.
     pub(crate) clients: Option<kv_serve::Clients>,
-    pub(crate) names: Arc<CachingResolver>,
+    pub(crate) name_resolver: Arc<CachingResolver>,
     pub(crate) certificates: LoadedTls,
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,
@@ -126,8 +126,8 @@ impl Overview {
                 node.clone(),
                 network.clone(),
                 client.clone(),
-                environment.names.clone(),
-                environment.resources,
+                environment.name_resolver.clone(),
+                environment.sample_resources,
             ),
             node,
             network,

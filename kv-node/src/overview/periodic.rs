@@ -62,7 +62,7 @@ impl Overview {
             let delay = if published.unconfirmed.is_empty() {
                 SAMPLE_INTERVAL
             } else {
-                limits::FINDING_CONFIRMED
+                limits::FINDING_CONFIRMATION_TIME
             };
             sleep(delay).await;
 

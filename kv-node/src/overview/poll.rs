@@ -79,7 +79,7 @@ impl PollState {
             .filter(|(id, _)| !self.unresponsive.contains(id));
         let mut combined = usage::combine(responding.map(|(_, recent)| &recent.latest.usage));
 
-        let fullest_quotas = attribution.quotas.iter().take(usage::SHOWN);
+        let fullest_quotas = attribution.quotas.iter().take(usage::LIST_LENGTH_MAX);
         combined.quotas = fullest_quotas.map(QuotaReport::to_public).collect();
         combined.leases = attribution.leases.clone();
         combined.lease_holders = attribution.lease_holders.all.clone();

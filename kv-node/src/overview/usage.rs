@@ -9,7 +9,7 @@ use kv_store::Store;
 use tokio::{sync::Mutex, time::Instant};
 
 /// Number of entries that are shown in each list.
-pub(super) const SHOWN: usize = 10;
+pub(super) const LIST_LENGTH_MAX: usize = 10;
 /// Sizes are added up for prefixes with up to this many parts, as in `/registry/pods/`.
 const PREFIX_DEPTH: usize = 2;
 /// A prefix is at most this long.
@@ -42,7 +42,7 @@ fn sum_holders<'a>(holders: impl Iterator<Item = &'a Holder>) -> Vec<Holder> {
 
     let mut sums: Vec<Holder> = sums.into_values().collect();
     sums.sort_by_key(|holder| Reverse(holder.count));
-    sums.truncate(SHOWN);
+    sums.truncate(LIST_LENGTH_MAX);
     sums
 }
 
@@ -58,7 +58,7 @@ fn top_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
     let mut sums: Vec<Rate> = sums.into_values().collect();
     let total = |rate: &Rate| rate.reads_per_s + rate.writes_per_s;
     sums.sort_by(|a, b| total(b).total_cmp(&total(a)));
-    sums.truncate(SHOWN);
+    sums.truncate(LIST_LENGTH_MAX);
     sums
 }
 
@@ -236,7 +236,7 @@ impl PrefixAccumulator {
             // Skip a prefix if the list is full and its last entry is at least as large.
             if self
                 .largest
-                .get(SHOWN - 1)
+                .get(LIST_LENGTH_MAX - 1)
                 .is_some_and(|last| last.total_bytes >= totals.total_bytes)
             {
                 continue;
@@ -251,7 +251,7 @@ impl PrefixAccumulator {
             self.largest.push(size);
             self.largest
                 .sort_by_key(|size| (Reverse(size.total_bytes), size.prefix.len()));
-            self.largest.truncate(SHOWN);
+            self.largest.truncate(LIST_LENGTH_MAX);
         }
     }
 
@@ -296,7 +296,7 @@ mod tests {
 
             let mut expected: Vec<u64> = all.values().map(|&[.., total_bytes]| total_bytes).collect();
             expected.sort_by_key(|bytes| Reverse(*bytes));
-            expected.truncate(SHOWN);
+            expected.truncate(LIST_LENGTH_MAX);
             prop_assert_eq!(found.iter().map(|size| size.total_bytes).collect::<Vec<_>>(), expected);
         }
     }

@@ -114,7 +114,7 @@ pub(crate) fn normalize(url: &str, flag: &'static str) -> Result<String, UrlErro
 ///
 /// # Errors
 /// See `parse`.
-pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlError> {
+pub fn parse_listen_urls(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlError> {
     let mut listeners: Vec<Listen> = Vec::new();
     for url in urls {
         let (address, is_socket, tls) = match parse_unix_socket(url) {

@@ -127,7 +127,7 @@ impl AuditKeys {
     }
 
     /// Extends `bounds` to a range that also contains these keys. `None` is the empty range.
-    pub(crate) fn widen(bounds: &mut Option<AuditKeys>, key: &[u8], range_end: &[u8]) {
+    pub(crate) fn extend_to_cover(bounds: &mut Option<AuditKeys>, key: &[u8], range_end: &[u8]) {
         let start = &key[..key.len().min(TEXT_BYTES_MAX)];
         let last = key.max(range_end);
         // As in etcd, the range end `\0` means that there is no upper bound. Otherwise the range

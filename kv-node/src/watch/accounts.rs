@@ -49,7 +49,7 @@ pub(crate) struct Accounts {
 #[derive(Default)]
 struct AccountsState {
     by_name: BTreeMap<String, AccountEntry>,
-    /// The version at the last call of `record_replaced`, which has nothing to do until the version
+    /// The version at the last call of `record_users_replaced`, which has nothing to do until the version
     /// changes. `None` before the first call, and after any auth command.
     version_at_last_replacement: Option<AuthVersion>,
 }
@@ -141,7 +141,7 @@ impl Accounts {
     /// Called by the state machine after it has installed a snapshot, or applied state that a
     /// standby has copied from its source. Either can replace all users, so this ends the accounts
     /// whose credentials differ.
-    pub(crate) fn record_replaced(&self) {
+    pub(crate) fn record_users_replaced(&self) {
         let mut state = self.state.lock();
         self.store.auth(|auth| {
             let version = (auth.revision(), auth.secret().copied());

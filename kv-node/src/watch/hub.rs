@@ -167,7 +167,7 @@ impl Hub {
     /// so that it has reached `revision` without publishing the events. Closes all inboxes, so that
     /// the watches continue from the history.
     pub fn replaced(&self, revision: i64) {
-        self.accounts().record_replaced();
+        self.accounts().record_users_replaced();
 
         let mut registry = self.shared.registry.lock();
         let from = registry.published + 1;

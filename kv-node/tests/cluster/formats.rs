@@ -192,9 +192,8 @@ async fn leader_rejects_unknown_command() {
     let Attempt::Failed(error @ ProposeError::NotUnderstood) = leader_result else {
         panic!("{leader_result:?}");
     };
-    // `row` looks the error up in the table of status codes and messages.
     assert_eq!(
-        ApiError::from(error).row().message,
+        ApiError::from(error).info().message,
         "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes"
     );
 

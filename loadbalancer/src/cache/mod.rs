@@ -211,7 +211,7 @@ impl CacheSlot<'_> {
 
         let forwarded_host = self
             .lookup
-            .visitor
+            .client_info
             .forwarded_host()
             .and_then(|host| host.to_str().ok());
         if let Some(authority) = uri.authority() {

@@ -37,7 +37,7 @@ pub(crate) struct CacheLookup<'a> {
     /// The head of the request.
     pub request: &'a Parts,
     /// The client that sent the request.
-    pub visitor: &'a ClientInfo,
+    pub client_info: &'a ClientInfo,
 }
 
 /// What requests for one address must have in common to get the same page.
@@ -82,8 +82,8 @@ impl CachedPage {
         Some(CachedPage {
             variant: VariantKey {
                 pool_id: lookup.pool_id,
-                is_secure: lookup.visitor.is_secure,
-                site_key: lookup.visitor.site_key().to_vec(),
+                is_secure: lookup.client_info.is_secure,
+                site_key: lookup.client_info.site_key().to_vec(),
                 headers: vary_headers,
             },
             status,
@@ -138,8 +138,8 @@ impl CachedPage {
         let variant = &self.variant;
         let headers = &lookup.request.headers;
         variant.pool_id == lookup.pool_id
-            && variant.is_secure == lookup.visitor.is_secure
-            && variant.site_key.as_slice() == lookup.visitor.site_key()
+            && variant.is_secure == lookup.client_info.is_secure
+            && variant.site_key.as_slice() == lookup.client_info.site_key()
             && variant
                 .headers
                 .iter()

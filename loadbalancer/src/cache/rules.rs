@@ -10,7 +10,7 @@ use http::header::{
 use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::client_info::is_client_address_header;
-use crate::headers::tokens;
+use crate::headers::comma_separated_values;
 
 /// The longest time for which a response is cached. Services can allow years, if they expect to
 /// purge their caches after a deployment. This cache cannot be purged.
@@ -61,7 +61,7 @@ impl Freshness {
         }
 
         let lifetime = lifetime?;
-        let age = tokens(headers, &AGE)
+        let age = comma_separated_values(headers, &AGE)
             .next()
             .and_then(parse_seconds)
             .unwrap_or_default();
@@ -93,7 +93,7 @@ fn is_visible_ascii(headers: &HeaderMap, name: &HeaderName) -> bool {
 /// The request headers that a response depends on. `None` if it cannot be shared, because `Vary` is
 /// invalid, is `*`, or names the client's address.
 pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
-    tokens(response, &VARY)
+    comma_separated_values(response, &VARY)
         .map(|name| {
             name.parse()
                 .ok()
@@ -105,9 +105,9 @@ pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>>
 /// Whether a request can share its response with others.
 pub(super) fn is_cacheable_request(request: &HeaderMap) -> bool {
     !BYPASS_HEADERS.iter().any(|name| request.contains_key(name))
-        && tokens(request, &CONNECTION).all(|option| is_one_of(option, &ALLOWED_CONNECTION_OPTIONS))
+        && comma_separated_values(request, &CONNECTION).all(|option| is_one_of(option, &ALLOWED_CONNECTION_OPTIONS))
         // The balancer ignores an upgrade to h2c, so such a request is an ordinary one.
-        && tokens(request, &UPGRADE).all(|protocol| protocol.eq_ignore_ascii_case("h2c"))
+        && comma_separated_values(request, &UPGRADE).all(|protocol| protocol.eq_ignore_ascii_case("h2c"))
         && !directives(request).any(|(name, _)| name.eq_ignore_ascii_case("no-store"))
 }
 
@@ -115,7 +115,8 @@ pub(super) fn is_cacheable_request(request: &HeaderMap) -> bool {
 /// the user reloads a page.
 pub(super) fn accepts_age(request: &HeaderMap, age: Duration, lifetime: Duration) -> bool {
     if !request.contains_key(CACHE_CONTROL) {
-        return !tokens(request, &PRAGMA).any(|pragma| pragma.eq_ignore_ascii_case("no-cache"));
+        return !comma_separated_values(request, &PRAGMA)
+            .any(|pragma| pragma.eq_ignore_ascii_case("no-cache"));
     }
 
     directives(request).all(|(name, value)| {

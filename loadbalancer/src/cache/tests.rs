@@ -20,7 +20,7 @@ const CACHEABLE_HEADER: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5"
 /// A request that is ready to be looked up.
 struct TestRequest {
     parts: Parts,
-    visitor: ClientInfo,
+    client_info: ClientInfo,
 }
 
 impl TestRequest {
@@ -34,9 +34,9 @@ impl TestRequest {
         }
 
         let is_secure = false;
-        let visitor = ClientInfo::new([192, 0, 2, 1].into(), is_secure);
+        let client_info = ClientInfo::new([192, 0, 2, 1].into(), is_secure);
         let (parts, ()) = request.body(()).unwrap().into_parts();
-        TestRequest { parts, visitor }
+        TestRequest { parts, client_info }
     }
 
     fn get(headers: Headers<'_>) -> TestRequest {
@@ -45,11 +45,11 @@ impl TestRequest {
 
     fn slot<'a>(&'a self, cache: &'a Cache) -> CacheSlot<'a> {
         let request = &self.parts;
-        let visitor = &self.visitor;
+        let client_info = &self.client_info;
         let lookup = CacheLookup {
             pool_id: 0,
             request,
-            visitor,
+            client_info,
         };
         let has_body = false;
         cache.slot(lookup, has_body).unwrap()

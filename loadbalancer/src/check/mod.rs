@@ -167,9 +167,8 @@ pub(crate) async fn apply_results(
         let is_unresponsive = !check.passed && check.latency >= timing.timeout;
         backend.set_unresponsive(is_unresponsive);
         if is_unresponsive {
-            // Pings the connections of both HTTP/2 pools, and closes those that stay silent.
-            backend.http2.probe();
-            backend.http2_with_grace.probe();
+            backend.http2.ping_and_close_silent();
+            backend.http2_with_grace.ping_and_close_silent();
         }
 
         // Another node may come up at the address of one that is down.

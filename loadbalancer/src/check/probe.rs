@@ -53,7 +53,7 @@ pub(super) struct Probe {
 /// The response to a check.
 struct ProbeResponse {
     status: StatusCode,
-    is_concurrent: bool,
+    answers_checks_while_busy: bool,
     term_id: Option<u64>,
     /// When its head arrived.
     received_at: Instant,
@@ -140,7 +140,8 @@ impl Probe {
             latency: finished_at - started,
             finished_at,
             has_response: response.is_some(),
-            is_concurrent: response.is_some_and(|response| response.is_concurrent),
+            answers_checks_while_busy: response
+                .is_some_and(|response| response.answers_checks_while_busy),
             term_id: response.and_then(|response| response.term_id),
         }
     }
@@ -198,7 +199,7 @@ impl Probe {
 
         let mut result = ProbeResponse {
             status: response.status(),
-            is_concurrent: response
+            answers_checks_while_busy: response
                 .headers()
                 .get(CONCURRENT_HEADER)
                 .is_some_and(|value| value == "1"),

@@ -13,7 +13,7 @@ use kv_tls::{Allowed, ClientFiles, ClientTls, Flags, TlsError};
 use crate::check;
 use crate::resolve::{Resolve, SystemResolver};
 use crate::seed::Seed;
-use crate::services::Instance;
+use crate::services::ParsedAnnouncement;
 use crate::upstream::Dialer;
 
 /// How many addresses of a host name are tried.
@@ -90,7 +90,7 @@ impl Probe {
     pub(super) async fn check(
         &self,
         endpoint: &Seed,
-        instance: &Instance,
+        instance: &ParsedAnnouncement,
     ) -> Result<String, String> {
         let tls = match (&self.tls, endpoint.tls) {
             (_, false) => None,

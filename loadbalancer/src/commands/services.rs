@@ -1,7 +1,7 @@
 //! `quorate services`: what is announced, and whether it is healthy.
 //!
 //! An announcement is a key with the paths of a service and the address (`seed`) of one instance. A
-//! reservation claims paths without an address. `services::Instance` is either of them as parsed
+//! reservation claims paths without an address. `services::ParsedAnnouncement` is either of them as parsed
 //! from the store, whereas `Instance` here is a row of the output.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,7 +187,7 @@ fn collect_warnings(valid: &Announcements) -> Vec<Problem> {
 async fn check_instance(
     probe: &Probe,
     key: &[u8],
-    announcement: &services::Instance,
+    announcement: &services::ParsedAnnouncement,
 ) -> Option<Instance> {
     let endpoint = announcement.seed.as_ref()?;
     let result = probe.check(endpoint, announcement).await;

@@ -34,11 +34,13 @@ use crate::check::{self, HealthChecks};
 use crate::cluster::ClusterSelector;
 use crate::health::{State, Thresholds};
 use crate::login::Login;
-use crate::members::{Member, MemberSource, is_balancer_addr, is_reachable};
+use crate::members::{Member, MemberSource, can_be_member_addr, is_balancer_addr};
 use crate::pool::{BACKENDS_MAX, Pool};
 use crate::resolve::Resolve;
 use crate::seed::Seed;
-use crate::services::{Announcements, HealthPath, Instance, RejectedPart, Rejection, Rejections};
+use crate::services::{
+    Announcements, HealthPath, ParsedAnnouncement, RejectedPart, Rejection, Rejections,
+};
 use crate::upstream::{Dialer, Limits};
 
 /// Timeout for asking a node that fails its health checks for its member list. It is short, because
@@ -115,7 +117,7 @@ struct Candidate {
 #[derive(Clone)]
 struct Announcement {
     key: Bytes,
-    instance: Arc<Instance>,
+    instance: Arc<ParsedAnnouncement>,
 }
 
 impl Candidate {
@@ -123,7 +125,7 @@ impl Candidate {
     fn set_name_and_key(&self, backend: &Backend) {
         let announcement = self.announcement.as_ref();
         backend.set_name(announcement.and_then(|announcement| announcement.instance.name.clone()));
-        backend.set_announcement(announcement.map(|announcement| announcement.key.clone()));
+        backend.set_announcement_key(announcement.map(|announcement| announcement.key.clone()));
     }
 
     fn health_path(&self) -> Option<&HealthPath> {
@@ -442,7 +444,7 @@ impl Discovery {
         self.names.resolve(names, &announced_names).await;
         for (id, url) in &urls {
             for &addr in self.names.addresses(url).unwrap_or_default() {
-                if is_reachable(addr, has_loopback_seed, &self.config.listen_addrs) {
+                if can_be_member_addr(addr, has_loopback_seed, &self.config.listen_addrs) {
                     let announcement = None;
                     candidates.entry(addr).or_insert_with(|| {
                         self.new_candidate(addr, url, Origin::Member(*id), announcement)

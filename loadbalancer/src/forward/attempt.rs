@@ -12,7 +12,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
-use kv_proto::internals::retry::{is_open_ended, method_at, retry_rule};
+use kv_proto::internals::retry::{is_open_ended, method_of_path, retry_rule};
 use tokio_util::sync::CancellationToken;
 
 use super::hold::CallHold;
@@ -62,7 +62,7 @@ impl<'a> ClientRequest<'a> {
         stream_shutdown: &'a CancellationToken,
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
-        let rpc = method_at(parts.uri.path());
+        let rpc = method_of_path(parts.uri.path());
         let is_repeatable_rpc = parts.method == Method::POST
             && rpc.is_some_and(|rpc| retry_rule(rpc).is_safe_to_repeat);
         let is_read_rpc = is_for_node && is_repeatable_rpc && !rpc.is_some_and(is_open_ended);
@@ -122,7 +122,7 @@ impl<'a> ClientRequest<'a> {
             backend.wait_until_frozen()
         };
         // gRPC connections detect a frozen backend with pings instead.
-        let ends_if_frozen = !self.is_grpc && backend.is_concurrent();
+        let ends_if_frozen = !self.is_grpc && backend.answers_checks_while_busy();
 
         Box::pin(async move {
             tokio::select! {

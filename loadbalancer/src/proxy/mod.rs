@@ -210,7 +210,7 @@ impl Proxy {
             Ok(response) => response,
             // The path may belong to a service whose route is not loaded yet. A client would take
             // status 404 to mean that its order, for example, does not exist.
-            Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed)
+            Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::FileMethodNotAllowed)
                 if are_routes_loading =>
             {
                 let body = ReplayBuffer::new(body, parts.version);
@@ -297,7 +297,7 @@ impl Proxy {
         let lookup = CacheLookup {
             pool_id: pool.id,
             request: parts,
-            visitor: client,
+            client_info: client,
         };
         let cache = self.cache.as_ref().filter(|_| format != ErrorFormat::Grpc);
         let has_body = !body.is_end_stream();

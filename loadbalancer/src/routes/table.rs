@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::files::Files;
 use crate::pool::Pool;
 use crate::route_path::{Path, covering_prefixes};
-use crate::services::{AnnouncementChange, Instance, Rejections};
+use crate::services::{AnnouncementChange, ParsedAnnouncement, Rejections};
 
 /// A path and the service that it belongs to.
 #[derive(Debug, Clone)]
@@ -120,8 +120,9 @@ impl Routes {
         &self,
         AnnouncementChange { old, new, .. }: &AnnouncementChange,
     ) {
-        let is_pathless =
-            |instance: &&Instance| !instance.is_reservation() && instance.paths.is_empty();
+        let is_pathless = |instance: &&ParsedAnnouncement| {
+            !instance.is_reservation() && instance.paths.is_empty()
+        };
         let mut counts = self.pathless_counts.lock();
 
         if let Some(new) = new.as_deref().filter(is_pathless) {

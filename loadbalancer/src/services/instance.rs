@@ -25,7 +25,7 @@ const HTTPS_PORT: u16 = 443;
 
 /// An instance of a service, or a reservation of paths for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Instance {
+pub(crate) struct ParsedAnnouncement {
     /// The name of the service.
     pub service: String,
     /// Address of the instance. `None` for a reservation.
@@ -48,7 +48,7 @@ pub(crate) struct Instance {
     pub warnings: Vec<String>,
 }
 
-impl Instance {
+impl ParsedAnnouncement {
     /// Whether this is the key `services/NAME`, which only reserves paths and has no address.
     #[must_use]
     pub(crate) fn is_reservation(&self) -> bool {
@@ -97,7 +97,7 @@ pub(super) fn service_name_from_key(key: &str) -> Option<&str> {
 }
 
 /// Parses the key and value of an announcement or a reservation.
-pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<Instance, ParseError> {
+pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<ParsedAnnouncement, ParseError> {
     let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
     let service = service_name_from_key(key).ok_or(ParseError::Key)?;
     // The key of a reservation ends with the name of the service.
@@ -111,7 +111,7 @@ pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<Instance, ParseError> 
         (false, None) => None,
     };
 
-    Ok(Instance {
+    Ok(ParsedAnnouncement {
         service: service.to_owned(),
         seed,
         paths: parse_paths(&fields.paths)?,

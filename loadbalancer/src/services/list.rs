@@ -16,7 +16,7 @@ use kv_client::prefix_end;
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
-use super::instance::{Instance, parse_announcement, service_name_from_key};
+use super::instance::{ParsedAnnouncement, parse_announcement, service_name_from_key};
 use super::rejections::{RejectedPart, Rejection, Rejections};
 
 /// Maximum number of keys.
@@ -26,16 +26,16 @@ pub(super) const KEYS_MAX: u32 = 1 << 16;
 const INSTANCES_MAX: usize = 1024;
 
 /// Announcements by key.
-pub(crate) type Announcements = BTreeMap<Bytes, Arc<Instance>>;
+pub(crate) type Announcements = BTreeMap<Bytes, Arc<ParsedAnnouncement>>;
 
 /// An announcement was added, changed or removed.
 #[derive(Debug)]
 pub(crate) struct AnnouncementChange {
     pub key: Bytes,
     /// `None` if the key is new, or was rejected before.
-    pub old: Option<Arc<Instance>>,
+    pub old: Option<Arc<ParsedAnnouncement>>,
     /// `None` if the key is gone, or is rejected now.
-    pub new: Option<Arc<Instance>>,
+    pub new: Option<Arc<ParsedAnnouncement>>,
 }
 
 /// What has been learned from the store.
@@ -241,7 +241,7 @@ impl AnnouncementList {
     fn exceeded_limit<'a>(
         &self,
         key: &Bytes,
-        new: &'a Instance,
+        new: &'a ParsedAnnouncement,
     ) -> Option<(Option<&'a str>, String)> {
         if self.accepted.contains_key(key) {
             None
@@ -265,7 +265,7 @@ impl AnnouncementList {
     fn insert_or_remove(
         &mut self,
         key: &Bytes,
-        new: Option<Arc<Instance>>,
+        new: Option<Arc<ParsedAnnouncement>>,
     ) -> Option<AnnouncementChange> {
         self.retained.remove(key);
 

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use self::fields::{HealthPath, protocol_name};
-pub(crate) use self::instance::{Instance, SERVICES_PREFIX, is_service_name, parse_announcement};
+pub(crate) use self::instance::{
+    ParsedAnnouncement, SERVICES_PREFIX, is_service_name, parse_announcement,
+};
 pub(crate) use self::list::{AnnouncementChange, AnnouncementList, Announcements};
 use self::list::{KEYS_MAX, ListUpdate, too_many_keys_message};
 use self::reader::AnnouncementReader;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kv_client::internals::without_login;
+use kv_client::internals::client_without_credentials;
 use kv_client::{Client, Error, Watch, WatchItem};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kv_proto::mvccpb::{KeyValue, event::EventType};
@@ -254,7 +254,7 @@ impl AnnouncementReader {
         };
 
         // A login would need a quorum.
-        let client = without_login(&source.client);
+        let client = client_without_credentials(&source.client);
         let is_linearizable = false;
         match client.range(request).await {
             Ok(list) => self.send_list(&client, list, is_linearizable).await,

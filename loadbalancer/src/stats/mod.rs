@@ -69,7 +69,7 @@ impl Stats {
 
     /// The client listeners, each with its own pool.
     #[must_use]
-    pub(crate) fn pools(&self) -> &[MonitoredListener] {
+    pub(crate) fn listeners(&self) -> &[MonitoredListener] {
         &self.listeners
     }
 

@@ -19,7 +19,7 @@ use super::early_response::EarlyResponseStream;
 use super::{
     ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits, ReusePolicy, UpstreamError,
 };
-use crate::headers::{KEEP_ALIVE, tokens};
+use crate::headers::{KEEP_ALIVE, comma_separated_values};
 use crate::replay::{ReplayBody, ReplayBuffer};
 
 /// Maximum size of the head of a response.
@@ -259,7 +259,7 @@ fn reusable_duration(headers: &HeaderMap) -> Duration {
     }
 
     // The backend may announce its own timeout, as in `Keep-Alive: max=100, timeout=2`.
-    let announced_s = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
+    let announced_s = comma_separated_values(headers, &KEEP_ALIVE).find_map(|parameter| {
         let (name, seconds) = parameter.split_once('=')?;
         let seconds = seconds.trim_matches([' ', '"']).parse::<u32>().ok()?;
         name.trim()

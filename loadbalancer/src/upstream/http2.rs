@@ -188,7 +188,7 @@ impl Http2Pool {
         }
     }
 
-    /// Gives the backend [`SILENCE_GRACE`] to answer the ping that [`Self::probe`] sends.
+    /// Gives the backend [`SILENCE_GRACE`] to answer the ping that [`Self::ping_and_close_silent`] sends.
     #[must_use]
     pub(crate) fn with_silence_grace(mut self) -> Self {
         self.pings.probe_timeout = SILENCE_GRACE;
@@ -198,7 +198,7 @@ impl Http2Pool {
     /// Pings the connections with open streams, because the backend may be frozen. Those that stay
     /// silent are closed: reads are then retried on another backend, and writes fail with an
     /// unknown outcome.
-    pub(crate) fn probe(&self) {
+    pub(crate) fn ping_and_close_silent(&self) {
         self.probe_requested.notify_waiters();
     }
 

@@ -155,7 +155,7 @@ class MeasuredCluster(Cluster):
             "switches": switches / operations,
         }
 
-    def leads(self, node: Node) -> bool:
+    def is_leader(self, node: Node) -> bool:
         """Whether the node is the leader.
 
         This uses the command line, which can log in, because etcd reports its status only to the

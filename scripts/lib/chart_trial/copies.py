@@ -21,7 +21,7 @@ def archive(trial: Trial) -> None:
     minio = Minio(binaries.minio(), trial.processes, trial.family.host_address)
     minio.start()
     url = minio.url("archive")
-    credentials = minio.access()
+    credentials = minio.access_variables()
     namespace.kubectl(
         "create",
         "secret",

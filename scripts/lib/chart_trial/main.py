@@ -35,7 +35,7 @@ def _run(names: list[str]) -> int:
     for program in ["docker", "ip", "iptables-legacy"]:
         if not shutil.which(program):
             raise Failure(f"{program} is missing")
-    python_command = namespaces.python(namespaces.NETWORK_AND_MOUNTS)
+    python_command = namespaces.python_command(namespaces.NETWORK_AND_MOUNTS)
     for name in names:
         shutil.rmtree(RESULTS_FOLDER / name, ignore_errors=True)
 

@@ -81,7 +81,7 @@ class ClusterPair:
 
         self._archive_path = next(self._archive_paths)
         self.primary.flags = {"archive": self.archive_url}
-        self.primary.launch()
+        self.primary.start_all_without_waiting()
         self.wait_for_writes()
 
         self.rebuild_standby()
@@ -97,7 +97,7 @@ class ClusterPair:
             if self.standby_follows_archive
             else self.primary.endpoints,
         }
-        self.standby.launch()
+        self.standby.start_all_without_waiting()
 
     def rebuild_standby(self) -> None:
         self.standby.wipe()
@@ -178,7 +178,7 @@ class ClusterPair:
             return
         require_ok("`snapshot restore`", result)
 
-        self._restore_target.launch()
+        self._restore_target.start_all_without_waiting()
         found = self._restore_target.keys()
         self._restore_target.wipe()
         self.require_contents("a restore from the archive", key_writes(writes), found)

@@ -122,7 +122,7 @@ def force(pair: ClusterPair, random: Random) -> str:
     pair.take_over_by_force(archived_revision)
 
     # A replaced primary reports `diverged`, because it may have writes that the new one lacks.
-    old_primary.launch()
+    old_primary.start_all_without_waiting()
     old_primary.wait_for_status(
         "standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged"
     )

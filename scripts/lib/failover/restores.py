@@ -59,7 +59,7 @@ def empty_disks(pair: ClusterPair, _random: Random) -> str:
     # It starts without --archive, because an empty cluster refuses clients if its archive has data.
     original_flags = wiped_primary.flags
     wiped_primary.flags = {}
-    wiped_primary.launch()
+    wiped_primary.start_all_without_waiting()
     while (revision := wiped_primary.put("impostor")) <= revision_to_pass:
         pair.processes.check()
     wiped_primary.call("kv/compaction", {"revision": revision})
@@ -67,7 +67,7 @@ def empty_disks(pair: ClusterPair, _random: Random) -> str:
 
     # With its original flags, it must not overwrite the standby or the archive.
     wiped_primary.flags = original_flags
-    wiped_primary.launch()
+    wiped_primary.start_all_without_waiting()
     wiped_primary.wait_for_status(
         "archive",
         "is refused by the archive, or uses it",
@@ -103,7 +103,7 @@ def clean_stop(pair: ClusterPair, random: Random) -> str:
         "`snapshot restore`",
         primary.restore(pair.archive_url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
     )
-    primary.launch()
+    primary.start_all_without_waiting()
     pair.require_contents(
         f"{primary.name}, restored after a clean stop,", writes, primary.contents()
     )
@@ -138,7 +138,7 @@ def practice(pair: ClusterPair, random: Random) -> str:
         site.restore(pair.archive_url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
     )
     site.flags = dict(pair.primary.flags)
-    site.launch()
+    site.start_all_without_waiting()
     timeline = site.wait_for_status(
         "archive", "has a timeline", lambda archive: archive.get("backup_unix_ms")
     )["timeline"]

@@ -110,6 +110,6 @@ class Site(site.Site):
 
         Fails at once if the cluster refuses the request because it is a standby.
         """
-        return self.answer(
+        return self.call_with_retries(
             node or self.nodes[0], method, request, lambda response: response.is_refusal
         )

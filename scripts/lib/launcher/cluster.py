@@ -107,13 +107,13 @@ class Cluster:
             log_excerpts,
         )
 
-    def leads(self, node: Node) -> bool:
+    def is_leader(self, node: Node) -> bool:
         return node.is_leader()
 
     def leader(self) -> Node:
         return self.poll(
             "there is one leader",
-            lambda: list(filter(self.leads, self.nodes)),
+            lambda: list(filter(self.is_leader, self.nodes)),
             lambda leaders: len(leaders) == 1,
         )[0]
 

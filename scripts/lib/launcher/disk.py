@@ -112,7 +112,7 @@ class Disk:
         """
         _write_durably(self.folder / "other", SYNCED)
 
-    def cut(self) -> None:
+    def cut_power(self) -> None:
         """Simulates a power cut. All operations on the disk then fail until `power_on`."""
         with self._marker_file.open("r+b", buffering=0) as marker:
             is_on_host_disk = os.fstat(marker.fileno()).st_dev == self._image.stat().st_dev

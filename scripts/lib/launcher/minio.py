@@ -14,7 +14,7 @@ USER = "quorate"
 CALL_SECONDS_MAX = 10
 # Environment variables with these prefixes are not passed on, because they could point a program at
 # another store or cluster.
-FOREIGN_VARIABLES = ("AWS_", "MINIO_", "QUORATE_", "ETCD")
+EXCLUDED_VARIABLE_PREFIXES = ("AWS_", "MINIO_", "QUORATE_", "ETCD")
 
 
 class Minio:
@@ -61,11 +61,11 @@ class Minio:
         inherited = {
             name: value
             for name, value in os.environ.items()
-            if not name.startswith(FOREIGN_VARIABLES)
+            if not name.startswith(EXCLUDED_VARIABLE_PREFIXES)
         }
-        return inherited | self.access() | {"NO_PROXY": self._host}
+        return inherited | self.access_variables() | {"NO_PROXY": self._host}
 
-    def access(self) -> dict[str, str]:
+    def access_variables(self) -> dict[str, str]:
         """With these variables, a program reaches this server, and asks no metadata service for
         credentials.
         """

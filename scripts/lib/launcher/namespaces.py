@@ -17,7 +17,7 @@ def require_root(error_message: str) -> None:
         raise Failure(error_message)
 
 
-def python(unshare_flags: list[str]) -> list[str]:
+def python_command(unshare_flags: list[str]) -> list[str]:
     """The command that starts Python in new namespaces."""
     # Tries unshare first. If it failed only after replacing this script, its exit code 1 would be
     # taken for a violated guarantee.
@@ -34,4 +34,4 @@ def enter(unshare_flags: list[str], find_programs: Callable[[], Mapping[str, Pat
     if os.environ.get(ENTERED_VARIABLE) != str(os.getpid()):
         variables = {name: str(path) for name, path in find_programs().items()}
         variables[ENTERED_VARIABLE] = str(os.getpid())
-        os.execvpe("unshare", [*python(unshare_flags), *sys.argv], os.environ | variables)
+        os.execvpe("unshare", [*python_command(unshare_flags), *sys.argv], os.environ | variables)

@@ -32,12 +32,12 @@ class Site(Cluster):
         super().__init__(processes, node_command, [])
         # Flags and command prefixes take effect at a node's next start. `flags` is for all nodes.
         self.flags: Flags = {}
-        self.own_flags: dict[Node, Flags] = {}
-        self.wrappers: dict[Node, list[str]] = {}
+        self.flags_by_node: dict[Node, Flags] = {}
+        self.command_prefixes: dict[Node, list[str]] = {}
         self.disks: dict[Node, Disk] = {}
         self._network = network
         # The nodes with which the cluster is created, without those that are added later.
-        self._founders = [self.add(name) for name in names]
+        self._initial_nodes = [self.add(name) for name in names]
         processes.cleanups.append(self.repair)
 
     def add(self, name: str) -> Node:
@@ -51,7 +51,7 @@ class Site(Cluster):
                 credentials=None,
                 host=member_address(member),
             )
-            self.wrappers[node] = self._network.command_prefix(member)
+            self.command_prefixes[node] = self._network.command_prefix(member)
         else:
             node = Node.on_free_ports(name, self.processes)
 
@@ -67,7 +67,7 @@ class Site(Cluster):
         leader = self.leader()
         return [node for node in self.nodes if node is not leader]
 
-    def answer(
+    def call_with_retries(
         self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]
     ) -> Any:
         """Makes a call that must succeed, and returns the JSON of its response.
@@ -86,21 +86,21 @@ class Site(Cluster):
             raise Failure(f"{description} with {response}")
         return response.json()
 
-    def launch(self) -> None:
+    def start_all_without_waiting(self) -> None:
         """Starts all nodes without waiting, since a standby never becomes ready."""
         for node in self.nodes:
             self.start_node(node)
 
     def start_all(self: Self) -> Self:  # noqa: PYI019 - typing.Self needs Python 3.11
-        self.launch()
+        self.start_all_without_waiting()
         self.wait_until_ready()
         return self
 
     def start_node(self, node: Node, flag_overrides: Flags | None = None) -> None:
         if not self._network:
             require_free(node.host, node.client_port, node.peer_port)
-        flags = self.flags | self.own_flags.get(node, {}) | (flag_overrides or {})
-        node.process.command = [*self.wrappers.get(node, []), *self.command_of(node, flags)]
+        flags = self.flags | self.flags_by_node.get(node, {}) | (flag_overrides or {})
+        node.process.command = [*self.command_prefixes.get(node, []), *self.command_of(node, flags)]
         node.process.start()
 
     def restart(self, node: Node, flag_overrides: Flags | None = None) -> None:
@@ -133,15 +133,15 @@ class Site(Cluster):
             if node.data.exists():
                 shutil.rmtree(node.data)
 
-    def give_disk(self, node: Node) -> Disk:
+    def attach_loop_disk(self, node: Node) -> Disk:
         """Gives a node that has not started yet a file system of its own."""
         disk = self.disks[node] = Disk(self.processes.folder / f"{node.name}-disk", self.processes)
         node.data = disk.folder / node.name
         return disk
 
-    def give_disks(self) -> None:
+    def attach_loop_disks(self) -> None:
         for node in self.nodes:
-            self.give_disk(node)
+            self.attach_loop_disk(node)
 
     def impair(self, source: Node, destination: Node, impairment: LinkImpairment) -> None:
         if self._network is None:

@@ -22,7 +22,7 @@ from launcher.processes import ROOT, Failure
 from outages.faults import FAULTS
 from outages.survival.scenarios import OUTAGES
 from runbooks import book
-from runbooks.catalog import NOT_PROVOKED
+from runbooks.catalog import UNTESTABLE_RUNBOOKS
 
 from .model import Section, SectionContext, Step
 
@@ -226,7 +226,7 @@ def _failover_steps(context: SectionContext) -> list[Step]:
 
 
 def _runbook_steps(context: SectionContext) -> list[Step]:
-    names = (runbook.name for runbook in book.read() if runbook.heading not in NOT_PROVOKED)
+    names = (runbook.name for runbook in book.read() if runbook.heading not in UNTESTABLE_RUNBOOKS)
     return [
         Step(
             name,

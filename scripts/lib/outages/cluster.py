@@ -92,7 +92,7 @@ class Cluster(Site):
         super().__init__(
             processes, command, [f"n{member}" for member in range(MEMBER_COUNT)], network
         )
-        self.own_flags = {
+        self.flags_by_node = {
             node: {"initial-advertise-peer-urls": _peer_url(member)}
             for member, node in enumerate(self.nodes)
         }
@@ -104,7 +104,12 @@ class Cluster(Site):
         self.flags["log-level"] = "debug"
         for node in self.nodes:
             self.pipes.append(LogPipe(node.process.log))
-            self.wrappers[node] += ["sh", "-c", 'exec "$@" 2>"$0"', str(self.pipes[-1].path)]
+            self.command_prefixes[node] += [
+                "sh",
+                "-c",
+                'exec "$@" 2>"$0"',
+                str(self.pipes[-1].path),
+            ]
 
     def enable_join(self) -> None:
         """Uses Quorate's --join instead of --initial-cluster. Call it before the members start."""

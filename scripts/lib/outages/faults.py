@@ -87,7 +87,7 @@ def _kill_leader_without_dns(cluster: Cluster, members: Members) -> None:
     members[LEADER].process.kill()
 
 
-@Fault("leader-disk", "the leader's disk stalls", prepare=Cluster.give_disks)
+@Fault("leader-disk", "the leader's disk stalls", prepare=Cluster.attach_loop_disks)
 def _stall_leader_disk(cluster: Cluster, members: Members) -> None:
     cluster.disks[members[LEADER]].freeze()
 
@@ -96,7 +96,7 @@ def _stall_leader_disk(cluster: Cluster, members: Members) -> None:
     "follower-disk",
     "a follower's disk stalls",
     must_serve=(LEADER, SECOND_FOLLOWER),
-    prepare=Cluster.give_disks,
+    prepare=Cluster.attach_loop_disks,
 )
 def _stall_follower_disk(cluster: Cluster, members: Members) -> None:
     cluster.disks[members[FIRST_FOLLOWER]].freeze()
@@ -106,7 +106,7 @@ def _stall_follower_disk(cluster: Cluster, members: Members) -> None:
     "slow-read",
     "one read at the leader waits for the disk",
     must_serve=ALL_MEMBERS,
-    prepare=Cluster.give_disks,
+    prepare=Cluster.attach_loop_disks,
     writes_other_keys=True,
     is_only_for_quorate=True,
 )

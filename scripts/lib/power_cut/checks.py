@@ -73,4 +73,6 @@ def _read_contents(cluster: Site, node: Node) -> dict[str, str]:
 
 def _read(cluster: Site, node: Node, method: str, request: object) -> Any:
     """Retries a call during an election, but fails on status 500, which indicates damaged data."""
-    return cluster.answer(node, method, request, is_final=lambda response: response.status == 500)
+    return cluster.call_with_retries(
+        node, method, request, is_final=lambda response: response.status == 500
+    )

@@ -59,7 +59,7 @@ class Trial:
             [str(program), "node", *TIMEOUT_FLAGS, LOG_LEVEL_FLAG],
             [f"n{number + 1}" for number in range(size)],
         )
-        self._cluster.give_disks()
+        self._cluster.attach_loop_disks()
         self._nodes = self._cluster.nodes
         self._cluster.ready_poll_seconds = 0.05
 
@@ -159,7 +159,7 @@ class Trial:
                 self._cluster.disks[node].write_some_pages(Random(self._random.random()))
             if cut.commits_journal:
                 self._cluster.disks[node].commit_journal()
-            self._cluster.disks[node].cut()
+            self._cluster.disks[node].cut_power()
 
         self._counts.cuts += 1
         self._counts.cuts_of_single_nodes += len(self._nodes) == 1

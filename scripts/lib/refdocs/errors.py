@@ -1,7 +1,7 @@
 """The errors of nodes, the balancer and the command line.
 
 The template adds the remedies, and must list every error. The outcome of an error says whether the
-request may have been executed. In the Rust sources, `Row` and `row` describe one error.
+request may have been executed. In the Rust sources, an `ErrorInfo` describes one error.
 """
 
 import re
@@ -40,15 +40,15 @@ def variable_value(function: str, name: str) -> str:
 
 def unknown_outcome_statuses(crate: str) -> list[str]:
     """The gRPC code and the HTTP status of all errors with an unknown outcome."""
-    signature = "const fn unknown("
+    signature = "const fn outcome_unknown("
     text = rust.file_containing(crate, signature).text
     function = text.partition(signature)[2].partition("\n}")[0]
     return [variable_value(function, "code"), variable_value(function, "http")]
 
 
 def expand_closure(source: Source, call: rust.Call) -> list[str] | None:
-    """The arguments that reach `row`, if this is a call of a closure that wraps it."""
-    pattern = rf"let {call.name} =\s*\|([^|]*)\|{BODY_START}row\("
+    """The arguments that reach `not_executed`, if this is a call of a closure that wraps it."""
+    pattern = rf"let {call.name} =\s*\|([^|]*)\|{BODY_START}not_executed\("
     closures = list(re.finditer(pattern, source.text[: call.position]))
     if not closures:
         return None
@@ -67,15 +67,15 @@ def node_error_rows(source: Source) -> Iterator[list[str]]:
         # arguments.
         if len(call.arguments) < 2 or not re.fullmatch(ERROR_NAME, call.arguments[-2]):
             continue
-        if call.name == "row":
+        if call.name == "not_executed":
             yield [*call.arguments, "not executed"]
-        elif call.name == "unknown":
+        elif call.name == "outcome_unknown":
             yield [*unknown_outcome_statuses(source.crate), *call.arguments, "unknown"]
         elif arguments := expand_closure(source, call):
             yield [*arguments, "not executed"]
 
     # Other errors are written as struct literals.
-    for literal in re.finditer(r"=\s+Row \{", source.text):
+    for literal in re.finditer(r"=\s+ErrorInfo \{", source.text):
         items = rust.list_items_at(source.text, literal.end())
         fields = dict(re.split(r":\s+", item, maxsplit=1) for item in items)
         outcome = OUTCOMES[fields["executed"]]

@@ -11,7 +11,7 @@ from .drill import Drill
 Steps = Callable[[Drill], None]
 
 # The headings of runbooks whose problem cannot be provoked on one machine, each with the reason.
-NOT_PROVOKED: dict[str, str] = {}
+UNTESTABLE_RUNBOOKS: dict[str, str] = {}
 
 
 @dataclass(frozen=True)

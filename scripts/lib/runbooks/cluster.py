@@ -31,10 +31,10 @@ class DrillCluster(Site):
         """Stops all nodes, deletes their data, and starts them without waiting."""
         self.stop_all(is_one_at_a_time=True)
         self.wipe()
-        self.launch()
+        self.start_all_without_waiting()
 
     def _bootstrap_flags(self) -> Flags:
         return {
-            "join": ",".join(node.peer_url for node in self._founders),
-            "bootstrap-expect": len(self._founders),
+            "join": ",".join(node.peer_url for node in self._initial_nodes),
+            "bootstrap-expect": len(self._initial_nodes),
         }

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from launcher import arguments, binaries, namespaces
-from launcher.minio import FOREIGN_VARIABLES
+from launcher.minio import EXCLUDED_VARIABLE_PREFIXES
 from launcher.network import Network
 from launcher.processes import (
     Failure,
@@ -24,7 +24,7 @@ from launcher.verdict import Verdict, exit_code, table
 
 from . import book, drills
 from .book import Runbook
-from .catalog import NOT_PROVOKED, SCENARIOS, Scenario
+from .catalog import UNTESTABLE_RUNBOOKS, SCENARIOS, Scenario
 from .drill import Drill
 
 
@@ -67,7 +67,7 @@ def main(description: str | None) -> int:
         runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENARIOS
     ]
 
-    for heading, reason in NOT_PROVOKED.items():
+    for heading, reason in UNTESTABLE_RUNBOOKS.items():
         print(f"{heading} has no drill: {reason}")
     if options.list:
         rows = [[runbook.name, ", ".join(_requirements([runbook]))] for runbook in chosen]
@@ -80,7 +80,10 @@ def main(description: str | None) -> int:
 
 
 def _mismatches(runbooks: list[Runbook]) -> list[str]:
-    headings, registered = {runbook.heading for runbook in runbooks}, {*SCENARIOS, *NOT_PROVOKED}
+    headings, registered = (
+        {runbook.heading for runbook in runbooks},
+        {*SCENARIOS, *UNTESTABLE_RUNBOOKS},
+    )
     return [
         *(f"the runbook {heading} has no drill" for heading in sorted(headings - registered)),
         *(f"the drill {heading} has no runbook" for heading in sorted(registered - headings)),
@@ -139,7 +142,7 @@ def _environment(quorate: Path, folder: Path) -> dict[str, str]:
     inherited = {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(FOREIGN_VARIABLES) and not name.lower().endswith("_proxy")
+        if not name.startswith(EXCLUDED_VARIABLE_PREFIXES) and not name.lower().endswith("_proxy")
     }
     return inherited | {"PATH": f"{folder}:{inherited['PATH']}"}
 

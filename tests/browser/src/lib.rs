@@ -72,10 +72,10 @@ fn build_netlink_shim(dir: &Path) -> Vec<(String, String)> {
 
 /// Whether there is a browser. If not, the test counts as skipped, and should return.
 #[must_use]
-pub fn exists() -> bool {
+pub fn is_installed() -> bool {
     let need = Need {
         what: "Chromium and its driver",
-        cure: "install the Debian packages chromium and chromium-driver",
+        how_to_get: "install the Debian packages chromium and chromium-driver",
     };
     need.is_met(find_driver().is_some())
 }
@@ -189,7 +189,7 @@ impl Browser {
 
     /// Processor time of the page's scripts so far, in milliseconds. The browser counts timers and
     /// event handlers, but neither [`Browser::run`] nor what continues after an `await`.
-    pub async fn script_ms(&self) -> f64 {
+    pub async fn script_cpu_time_ms(&self) -> f64 {
         // Otherwise, it would also count the time in which other programs used the processor.
         self.send_devtools_command("Performance.enable", json!({"timeDomain": "threadTicks"}))
             .await;

@@ -117,7 +117,7 @@ impl Call {
 
     /// Waits for the start of the response. Returns an empty string and the first bytes if data
     /// arrive. Otherwise returns the gRPC status, or the error of the stream, and no bytes.
-    pub async fn answer(self) -> (String, Bytes) {
+    pub async fn wait_for_status_or_data(self) -> (String, Bytes) {
         let read = async {
             let response = self.response.await.map_err(|error| error.to_string())?;
             if let Some(status) = grpc_status(response.headers()) {

@@ -100,7 +100,7 @@ impl Cluster {
 
     /// Starts all nodes, without waiting for them.
     pub fn start_all(&mut self) {
-        self.nodes.iter_mut().for_each(Process::start_again);
+        self.nodes.iter_mut().for_each(Process::start_or_restart);
     }
 
     /// Sends SIGKILL to all nodes, which must be running.
@@ -115,9 +115,9 @@ impl Cluster {
     }
 
     /// Panics if a node has ended although the test did not stop it.
-    pub fn check(&mut self) {
+    pub fn assert_no_unexpected_exit(&mut self) {
         for node in &mut self.nodes {
-            node.check();
+            node.assert_no_unexpected_exit();
         }
     }
 
@@ -125,7 +125,7 @@ impl Cluster {
     pub async fn ready(&mut self) {
         for index in self.running() {
             let probe = format!("{}{}", self.members[index].client_url, self.readiness_path);
-            self.nodes[index].until_ok(&probe).await;
+            self.nodes[index].wait_until_url_succeeds(&probe).await;
         }
     }
 

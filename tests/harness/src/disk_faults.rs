@@ -65,7 +65,7 @@ impl Fault {
 /// A fault at the `nth` operation of one kind on one kind of file. Unlike a count of all
 /// operations, this count hardly depends on how threads are scheduled.
 #[derive(Debug, Clone)]
-pub struct Point {
+pub struct FaultPoint {
     /// The fault to inject.
     pub fault: Fault,
     /// Such as `write`, or `*` for any.
@@ -77,10 +77,10 @@ pub struct Point {
     pub nth: usize,
 }
 
-impl Point {
+impl FaultPoint {
     /// Describes `fault` at the `nth` occurrence of `operation` on `file`.
-    pub fn new(fault: Fault, operation: &str, file: &str, nth: usize) -> Point {
-        Point {
+    pub fn new(fault: Fault, operation: &str, file: &str, nth: usize) -> FaultPoint {
+        FaultPoint {
             fault,
             operation: operation.to_owned(),
             file: file.to_owned(),
@@ -89,7 +89,7 @@ impl Point {
     }
 }
 
-impl fmt::Display for Point {
+impl fmt::Display for FaultPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fault = match self.fault {
             Fault::Kill => "kill",
@@ -128,7 +128,7 @@ impl FaultyDisk {
 
     /// Injects the fault at `point`, counting operations from now on. This works only once for each
     /// start of the node.
-    pub fn fail_at(&self, point: &Point) {
+    pub fn fail_at(&self, point: &FaultPoint) {
         self.write_control_file("trace", "");
         self.write_control_file("hit", "");
         self.write_control_file("plan", &point.to_string());
@@ -140,7 +140,7 @@ impl FaultyDisk {
     }
 
     /// The operation that has failed, and its file.
-    pub fn hit(&self) -> Option<String> {
+    pub fn failed_operation(&self) -> Option<String> {
         self.read_control_file("hit")
             .lines()
             .next()

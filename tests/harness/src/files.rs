@@ -30,7 +30,7 @@ pub fn open_to_all(path: &Path) {
 ///
 /// Stop the nodes that use `path` first, because a running node can delete a file after it has been
 /// listed.
-pub fn open_to_others(path: &Path) -> Vec<PathBuf> {
+pub fn list_accessible_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut accessible = Vec::new();
     if metadata.permissions().mode() & GROUP_AND_OTHER_PERMISSIONS != 0 {
@@ -38,7 +38,7 @@ pub fn open_to_others(path: &Path) -> Vec<PathBuf> {
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
-            accessible.extend(open_to_others(&entry.unwrap().path()));
+            accessible.extend(list_accessible_to_others(&entry.unwrap().path()));
         }
     }
     accessible

@@ -6,7 +6,7 @@ use kv_process::child::NodeFlags;
 use quorate_oracle::dir as etcd_install_dir;
 
 use super::cluster::{Cluster, Member};
-use super::{Process, free_ports};
+use super::{Process, reserve_ports};
 
 /// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … bootstrap it from a static
 /// list, on free ports and in a temporary directory.
@@ -133,7 +133,7 @@ impl Launcher {
 
     fn allocate_members(&self, dir: &Path) -> Vec<Member> {
         // Each node has a client port, followed by a peer port.
-        let first_port = usize::from(free_ports(u16::try_from(2 * self.size).unwrap()));
+        let first_port = usize::from(reserve_ports(u16::try_from(2 * self.size).unwrap()));
         let url = |offset: usize| format!("{}://127.0.0.1:{}", self.scheme, first_port + offset);
 
         (0..self.size)
@@ -202,7 +202,7 @@ fn join_flags(member: &Member, members: &[Member], initial_size: usize) -> Vec<S
 
 /// Starts a node with its files in `dir`, for tests that need no cluster, and waits until it is
 /// ready.
-pub async fn single_node(dir: &Path) -> (Process, kv_client::Client) {
+pub async fn start_single_node(dir: &Path) -> (Process, kv_client::Client) {
     let mut cluster = Launcher::new(1).in_dir(dir).start().await;
     (cluster.nodes.remove(0), cluster.client())
 }

@@ -47,18 +47,18 @@ pub use browser::{Browser, Listener, Outcome};
 pub use cluster::{Cluster, Member, StateHash};
 // `Finished` is the exit status and output of a command.
 pub use command::{Execute, Finished, client_command, quorate, quorate_dir, quorate_path};
-pub use disk_faults::{Fault, FaultyDisk, Point};
-pub use files::{clear_umask, open_to_all, open_to_others};
+pub use disk_faults::{Fault, FaultPoint, FaultyDisk};
+pub use files::{clear_umask, list_accessible_to_others, open_to_all};
 pub use keys::{put, put_eventually, put_request};
-pub use launcher::{Launcher, single_node};
+pub use launcher::{Launcher, start_single_node};
 pub use load::{Load, WriteOutcomes};
 pub use peers::python_venv_bin;
-pub use process::{Process, runtime_threads};
+pub use process::{Process, count_runtime_threads};
 // Running nodes with a balancer and two web apps.
 pub use system::System;
 pub use wait::{DEADLINE, Wait, eventually, eventually_within};
 
 /// Reserves consecutive ports for the servers of this test, and returns the first one.
-pub fn free_ports(count: u16) -> u16 {
+pub fn reserve_ports(count: u16) -> u16 {
     kv_process::ports::reserve(count).expect("free ports")
 }

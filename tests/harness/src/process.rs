@@ -45,7 +45,7 @@ impl Process {
     /// Starts another program in the same way.
     pub fn start_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
         let mut process = Process::prepared_program(program, name, dir, args);
-        process.start_again();
+        process.start_or_restart();
         process
     }
 
@@ -82,7 +82,7 @@ impl Process {
     }
 
     /// Starts a process that is only prepared, or that has ended.
-    pub fn start_again(&mut self) {
+    pub fn start_or_restart(&mut self) {
         let started = self.process.start();
         started.unwrap_or_else(|error| self.panic_with_log(&error));
     }
@@ -112,7 +112,7 @@ impl Process {
     }
 
     /// Whether the process is running. Panics if it ended although the test did not stop it.
-    pub fn check(&mut self) -> bool {
+    pub fn assert_no_unexpected_exit(&mut self) -> bool {
         if let Some(status) = self.process.exit_status().unwrap() {
             panic!(
                 "{} ended unexpectedly: {status}\n{}",
@@ -137,14 +137,14 @@ impl Process {
 
     /// Waits until a URL of this process responds with success. Panics if the process ends
     /// meanwhile.
-    pub async fn until_ok(&mut self, url: &str) {
+    pub async fn wait_until_url_succeeds(&mut self, url: &str) {
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(Duration::from_secs(2));
         let http = http.build().unwrap();
 
         eventually(&format!("{} at {url}", self.name), || {
-            self.check();
+            self.assert_no_unexpected_exit();
             async {
                 let response = http
                     .get(url)
@@ -161,7 +161,7 @@ impl Process {
     }
 
     /// Waits until the output of the process contains `text`.
-    pub async fn until_logged(&self, text: &str) {
+    pub async fn wait_until_logged(&self, text: &str) {
         eventually(&format!("{text:?} in the log of {}", self.name), || async {
             let log = self.log();
             if log.contains(text) { Ok(()) } else { Err(log) }
@@ -214,7 +214,7 @@ impl Process {
 
 /// The number of worker threads and threads for blocking work in a process. tokio gives both the
 /// same name.
-pub fn runtime_threads(pid: u32) -> usize {
+pub fn count_runtime_threads(pid: u32) -> usize {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     // A thread can end meanwhile.
     let names =

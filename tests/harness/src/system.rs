@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kv_client::Client;
 
-use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports};
+use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, reserve_ports};
 
 /// A running system. Dropping it ends all processes.
 pub struct System {
@@ -101,7 +101,7 @@ impl System {
         cluster.start_all();
 
         let ports = Ports {
-            first: free_ports(Ports::COUNT),
+            first: reserve_ports(Ports::COUNT),
         };
         let mut system = System {
             balancer: start_balancer(ports, &cluster, flags),
@@ -131,9 +131,11 @@ impl System {
         let readiness_ports = [self.ports.stats(), self.ports.web(0), self.ports.web(1)];
         let processes = std::iter::once(&mut self.balancer).chain(&mut self.web);
         for (process, port) in processes.zip(readiness_ports) {
-            let is_running = process.check();
+            let is_running = process.assert_no_unexpected_exit();
             if is_running {
-                process.until_ok(&format!("{}/readyz", url(port))).await;
+                process
+                    .wait_until_url_succeeds(&format!("{}/readyz", url(port)))
+                    .await;
             }
         }
     }
@@ -164,7 +166,7 @@ impl System {
     }
 
     /// The number of web apps that the balancer knows, and how many of them are usable.
-    pub async fn web_apps(&self) -> Result<(usize, u64), String> {
+    pub async fn web_app_counts(&self) -> Result<(usize, u64), String> {
         self.backend_counts("web").await
     }
 
@@ -199,7 +201,7 @@ impl System {
             .chain([&mut self.balancer])
             .chain(&mut self.cluster.nodes)
         {
-            let is_running = process.check();
+            let is_running = process.assert_no_unexpected_exit();
             if is_running {
                 let status = process.terminate(DEADLINE).await;
                 assert!(
@@ -218,7 +220,7 @@ impl System {
             .chain([&mut self.balancer])
             .chain(&mut self.web)
         {
-            process.start_again();
+            process.start_or_restart();
         }
         self.ready().await;
     }

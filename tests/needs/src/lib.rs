@@ -21,7 +21,7 @@ pub struct Need {
     /// What it is, such as `Docker`.
     pub what: &'static str,
     /// What to do to get it, such as `install docker.io`.
-    pub cure: &'static str,
+    pub how_to_get: &'static str,
 }
 
 impl Need {
@@ -44,25 +44,26 @@ impl Need {
     }
 
     fn report(self, test: &str, reporting: &SkipReporting) {
-        let Need { what, cure } = self;
+        let Need { what, how_to_get } = self;
         // Each line is written at once, so that those of concurrent tests do not mix.
         let written = match reporting {
             SkipReporting::Ci => {
-                panic!("this test needs {what}, and with CI=true no test is skipped: {cure}")
+                panic!("this test needs {what}, and with CI=true no test is skipped: {how_to_get}")
             }
             SkipReporting::Impossible => {
-                panic!("this test needs {what}: {cure}, or let scripts/test skip it")
+                panic!("this test needs {what}: {how_to_get}, or let scripts/test skip it")
             }
             SkipReporting::List(path) => File::options()
                 .create(true)
                 .append(true)
                 .open(path)
                 .and_then(|mut list| {
-                    list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())
+                    list.write_all(format!("{what}\t{how_to_get}\t{test}\n").as_bytes())
                 }),
             // `cargo test` would hide the output of `eprintln!`.
-            SkipReporting::Terminal => io::stderr()
-                .write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes()),
+            SkipReporting::Terminal => io::stderr().write_all(
+                format!("SKIPPED {test}, which needs {what}: {how_to_get}\n").as_bytes(),
+            ),
         };
         written
             .unwrap_or_else(|error| panic!("cannot report that this test needs {what}: {error}"));
@@ -101,7 +102,7 @@ mod tests {
 
     const DOCKER: Need = Need {
         what: "Docker",
-        cure: "install it",
+        how_to_get: "install it",
     };
 
     #[test]

@@ -39,7 +39,7 @@ pub fn dir() -> PathBuf {
 pub fn is_installed() -> bool {
     let need = Need {
         what: "etcd, etcdctl and etcdutl",
-        cure: "run scripts/oracle",
+        how_to_get: "run scripts/oracle",
     };
     let programs = ["etcd", "etcdctl", "etcdutl"];
     need.is_met(programs.iter().all(|program| dir().join(program).exists()))

@@ -22,7 +22,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::{
     check::check_history,
     entropy,
-    mode::{DURATION_S, PlanMode},
+    mode::{DEFAULT_DURATION_S, PlanMode},
     plan::Plan,
     process::{ChildRun, PROGRAM},
     restores::Situation,
@@ -95,7 +95,7 @@ enum SimCommand {
         #[arg(long, default_value_t = 200)]
         seeds: u64,
         /// Seconds of simulated time with faults
-        #[arg(long, default_value_t = DURATION_S)]
+        #[arg(long, default_value_t = DEFAULT_DURATION_S)]
         seconds: u64,
     },
     /// Print the plan of a seed

@@ -279,7 +279,7 @@ impl FaultInjector {
         }
 
         sleep(ROLLBACK_DETECTION_DELAY).await;
-        let has_stopped_permanently = self.verdict.was_removed(node);
+        let has_stopped_permanently = self.verdict.has_stopped_permanently(node);
         if has_voted && !has_stopped_permanently {
             self.verdict.add_violation(format!(
                 "node {node} goes on although it has forgotten a vote"

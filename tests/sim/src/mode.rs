@@ -5,14 +5,14 @@
 use crate::{aimed::AimedFault, plan::Plan};
 
 /// With this duration, ten thousand seeds simulate a thousand hours.
-pub(crate) const DURATION_S: u64 = 360;
+pub(crate) const DEFAULT_DURATION_S: u64 = 360;
 
 /// The kind of plan. The flags of the group `kind` exclude each other.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlanMode {
     /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose
     /// their own
-    #[arg(long, default_value_t = DURATION_S)]
+    #[arg(long, default_value_t = DEFAULT_DURATION_S)]
     seconds: u64,
     /// Simulate a busy machine, on which no leader may be replaced
     #[arg(long, group = "kind")]

@@ -214,7 +214,7 @@ impl Run {
 
     async fn check_standby(&self) {
         if let Some(standby) = &self.standby
-            && let Err(violation) = standby::check(standby, &self.cluster).await
+            && let Err(violation) = standby::check_matches_primary(standby, &self.cluster).await
         {
             self.verdict.add_violation(violation);
         }
@@ -358,7 +358,7 @@ impl Run {
             .lock()
             .iter()
             .copied()
-            .find(|node| !self.verdict.was_removed(*node));
+            .find(|node| !self.verdict.has_stopped_permanently(*node));
         let history::Outcome::Ok(written) = writer.send(node.unwrap_or(0), request).await else {
             return self
                 .verdict
@@ -396,8 +396,8 @@ impl Run {
                 reader.send(node, read_all_request()).await,
                 history::Outcome::Ok(_)
             );
-            let is_removed =
-                self.cluster.lock().await[node].is_removed || self.verdict.was_removed(node);
+            let is_removed = self.cluster.lock().await[node].is_removed
+                || self.verdict.has_stopped_permanently(node);
             if has_responded || is_removed {
                 pending.remove(0);
             } else if Instant::now() > deadline {

@@ -85,19 +85,19 @@ pub(crate) fn node_settings(
     let mut settings = kv_node::internals::settings(args)?;
     settings.log_bytes_max = 256 << 20;
     // The entries that a standby writes must fit into a record of the log, like clients' requests.
-    settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
-    settings.names = net.resolver();
+    settings.archive_and_standby.entry_bytes_max = cluster.record_bytes_max() / 2;
+    settings.name_resolver = net.resolver();
     // The memory, CPU time and inodes of the real machine must not influence a run.
-    settings.resources = Default::default;
+    settings.sample_resources = Default::default;
     settings.free_inodes = |_| None;
     // Whether the node probes its links and logs the problems that it finds.
-    settings.diagnoses = cluster.diagnoses;
+    settings.runs_diagnostics = cluster.diagnoses;
 
-    if let Some(archive) = &mut settings.copies.archive {
+    if let Some(archive) = &mut settings.archive_and_standby.archive {
         storage.attach_object_store(archive, process.host);
     }
     // A standby replicates its upstream, which is either an archive or another cluster.
-    match &mut settings.copies.upstream {
+    match &mut settings.archive_and_standby.upstream {
         Some(Upstream::Archive(archive)) => storage.attach_object_store(archive, process.host),
         Some(Upstream::Cluster(client, _)) => {
             // Send the client's requests through the simulated network.

@@ -14,7 +14,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the standby has the revision of the primary, and compares their keys.
-pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), String> {
+pub(crate) async fn check_matches_primary(
+    standby: &Machine,
+    primary: &Machines,
+) -> Result<(), String> {
     let comparison = async {
         loop {
             let nodes: Vec<_> = primary

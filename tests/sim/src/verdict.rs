@@ -48,7 +48,7 @@ impl Verdict {
     }
 
     /// Whether a node has exited after an allowed removal or rollback.
-    pub(crate) fn was_removed(&self, host: Host) -> bool {
+    pub(crate) fn has_stopped_permanently(&self, host: Host) -> bool {
         self.permanently_stopped.lock().contains(&host)
     }
 

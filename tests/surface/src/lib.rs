@@ -1,7 +1,7 @@
 //! Listings of what each release offers to its users, and the check that none of it disappears and
 //! nothing is added unnoticed.
 //!
-//! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this
+//! A test observes the entries of one [`Kind`], and passes them to [`check_against_listings`]. The README of this
 //! package says where these tests are, and how to write the listing of a release.
 //!
 //! An *entry* is one line of text for something that users can rely on, such as a command, a flag
@@ -17,4 +17,4 @@ mod shapes;
 pub use command_line::CommandLine;
 pub use folding::Entries;
 pub use kind::Kind;
-pub use listing::{Listings, check};
+pub use listing::{Listings, check_against_listings};

@@ -14,7 +14,7 @@ use crate::folding::{Entries, format_entries, parse_entries};
 use crate::kind::Kind;
 use crate::shapes;
 
-/// If this variable is set, [`check`] writes the listing that it names: [`UNRELEASED`], or the
+/// If this variable is set, [`check_against_listings`] writes the listing that it names: [`UNRELEASED`], or the
 /// number of a release.
 const WRITE_VARIABLE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
@@ -24,7 +24,7 @@ const UNRELEASED: &str = "unreleased";
 ///
 /// # Errors
 /// Names every entry that is missing, or else every one that is not listed.
-pub fn check(kind: Kind, current: &Entries) -> anyhow::Result<()> {
+pub fn check_against_listings(kind: Kind, current: &Entries) -> anyhow::Result<()> {
     let listings = Listings::new(Path::new(env!("CARGO_MANIFEST_DIR")));
     match std::env::var(WRITE_VARIABLE).unwrap_or_default().as_str() {
         "" => listings.compare(kind, current),

@@ -2,7 +2,7 @@
 //! `scripts/lint-rustc` has written during `scripts/test build`.
 //!
 //! The *listings* are checked-in files with the public items of each release, and the additions
-//! since; `check` fails if the current entries differ from them. A *shape* is an entry with all
+//! since; `check_against_listings` fails if the current entries differ from them. A *shape* is an entry with all
 //! members of an exhaustive type, or the required members of a trait.
 
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use quorate_surface::{Entries, Kind, check, items};
+use quorate_surface::{Entries, Kind, check_against_listings, items};
 use serde::Deserialize;
 
 /// Crates that replace dependencies of openraft, in this or an earlier release, and are not public
@@ -69,8 +69,8 @@ fn main() -> anyhow::Result<()> {
 
     // Check shapes first, because a new field would otherwise be reported as an addition that only
     // has to be listed.
-    check(Kind::Shapes, &shapes)?;
-    check(Kind::Items, &entries)?;
+    check_against_listings(Kind::Shapes, &shapes)?;
+    check_against_listings(Kind::Items, &entries)?;
     println!(
         "{} libraries have all public items of earlier releases, and only the listed additions",
         libraries.len()

@@ -60,7 +60,7 @@ fn entries(source: &str) -> Entries {
 fn is_rustdoc_format_supported() -> bool {
     let need = Need {
         what: "a format of rustdoc that public-api reads",
-        cure: "use the Rust of the job lint in .github/workflows/test.yml",
+        how_to_get: "use the Rust of the job lint in .github/workflows/test.yml",
     };
     // Only the error about an unknown format names the crate `rustdoc-types`.
     let is_unknown = list_with_rustdoc(LIBRARY_SOURCE, items::list_items)

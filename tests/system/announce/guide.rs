@@ -4,7 +4,7 @@
 //! An announcement is a leased key that tells balancers the address of one instance of a service.
 
 use kv_process::child::Signal;
-use quorate_harness::free_ports;
+use quorate_harness::reserve_ports;
 use serde_json::json;
 
 use super::rig::{AnnounceFixture, url, wait_for_all_instances};
@@ -60,7 +60,7 @@ async fn guide_example_scales_to_three_instances() {
     };
 
     let (_balancer, web_port) = fixture.start_balancer();
-    let first_port = free_ports(3);
+    let first_port = reserve_ports(3);
     let ports = [first_port, first_port + 1, first_port + 2];
 
     let [service_code, start_commands, inspect_commands] = code_blocks()
@@ -102,7 +102,7 @@ async fn guide_example_scales_to_three_instances() {
     assert!(GUIDE.contains("`kill %1`"));
     shell.signal(Signal::USR1);
     // 143 is 128 + SIGTERM.
-    shell.until_logged("exit code 143").await;
+    shell.wait_until_logged("exit code 143").await;
     fixture.wait_for_announcements(2).await;
     wait_for_all_instances(web_port, "/hello", &ports[1..]).await;
 }
@@ -122,7 +122,7 @@ async fn services_command_reports_unhealthy_and_invalid_announcements() {
 
     // Add two path reservations, an unreachable instance with a misspelled field, and an invalid
     // announcement whose key contains a terminal escape sequence.
-    let unused_url = url(free_ports(1));
+    let unused_url = url(reserve_ports(1));
     fixture
         .run_script(&format!(
             r#"set -e

@@ -7,7 +7,7 @@
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_proto::mvccpb::KeyValue;
-use quorate_harness::{DEADLINE, eventually, free_ports};
+use quorate_harness::{DEADLINE, eventually, reserve_ports};
 
 use super::rig::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
 
@@ -74,8 +74,8 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
     );
     let mut lock_holder = fixture.spawn_script("holder", "exec quorate lock name --ttl 6");
     fixture.wait_for_announcements(2).await;
-    keep_alive.until_logged("keepalived").await;
-    lock_holder.until_logged("name/").await;
+    keep_alive.wait_until_logged("keepalived").await;
+    lock_holder.wait_until_logged("name/").await;
 
     // During the outage, servers can start and stop, and only the lock holder gives up.
     fixture.cluster.nodes[0].kill();
@@ -87,28 +87,30 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
     );
     assert!(stopped_during_outage.log().contains("cannot withdraw"));
     started_during_outage
-        .until_logged("cannot announce this instance yet")
+        .wait_until_logged("cannot announce this instance yet")
         .await;
     get(port, "/").await.unwrap();
     started_before_outage
-        .until_logged("could not be renewed")
+        .wait_until_logged("could not be renewed")
         .await;
-    keep_alive.until_logged("still trying").await;
+    keep_alive.wait_until_logged("still trying").await;
     assert_eq!(wait_for_exit_code(&mut lock_holder).await, Some(1));
 
     // Once the store is back, renewals and announcements resume.
     let count_renewals = || keep_alive.log().matches("keepalived").count();
     let renewals_before = count_renewals();
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     eventually("a renewal", || async {
         (count_renewals() > renewals_before)
             .then_some(())
             .ok_or_else(|| keep_alive.log())
     })
     .await;
-    started_during_outage.until_logged("announced key=").await;
+    started_during_outage
+        .wait_until_logged("announced key=")
+        .await;
     started_before_outage
-        .until_logged("renewed the lease")
+        .wait_until_logged("renewed the lease")
         .await;
     fixture
         .wait_for_keys("the two that still run", |kvs| kvs.len() == 2)
@@ -136,7 +138,7 @@ async fn rejected_announcement_fails_without_logging_the_password() {
         .await;
 
     let start_announce = |service: &str, variables: &str| {
-        let port = free_ports(1);
+        let port = reserve_ports(1);
         let script = format!(
             "{variables} exec quorate announce {service} --address {} -- sh -c 'env; exec python -m server {port}'",
             url(port)
@@ -156,15 +158,16 @@ async fn rejected_announcement_fails_without_logging_the_password() {
 
     // The command inherits the environment, which `env` prints, but not the password.
     let (mut app, _) = start_announce("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
-    app.until_logged("announced key=").await;
+    app.wait_until_logged("announced key=").await;
     assert!(app.log().contains("ETCDCTL_ENDPOINTS=") && !app.log().contains("hunter"));
 
     // Unlike a rejection at startup, a later one does not stop the service.
     fixture
         .run_script("quorate user revoke-role app app --user root:secret")
         .await;
-    app.until_logged("cannot announce this instance yet").await;
+    app.wait_until_logged("cannot announce this instance yet")
+        .await;
     assert!(app.log().contains("permission denied"));
-    let is_running = app.check();
+    let is_running = app.assert_no_unexpected_exit();
     assert!(is_running);
 }

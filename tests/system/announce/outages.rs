@@ -10,8 +10,8 @@ use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest};
 use quorate_harness::{
-    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, free_ports,
-    put_request, quorate,
+    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, put_request, quorate,
+    reserve_ports,
 };
 use serde_json::json;
 
@@ -31,7 +31,7 @@ struct Balancer {
 
 impl Balancer {
     fn start(dir: &Path, flags: &str) -> Balancer {
-        let port = free_ports(3);
+        let port = reserve_ports(3);
         let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
         let line = format!(
             "balancer {flags} --check-timeout 10s --listen-http {http} --listen-client {client} --listen-stats {stats}"
@@ -126,7 +126,7 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     balancers[0].wait_for_status("/expired", 200).await;
 
     // With a quorum, a withdrawal takes effect, but the expired announcement is still retained.
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     withdraw(&client, "site").await;
     for balancer in &balancers {
         balancer.wait_for_status("/site", 503).await;
@@ -159,7 +159,7 @@ async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() 
     drop(expiring_lease);
     started_earlier
         .process
-        .until_logged("retaining an expired announcement")
+        .wait_until_logged("retaining an expired announcement")
         .await;
     client.lease_revoke(revoked_lease_id).await.unwrap();
 
@@ -229,7 +229,7 @@ async fn announcements_of_another_cluster_are_not_used() {
     announce(&foreign_cluster.client(), "foreign", NO_LEASE).await;
     balancer
         .process
-        .until_logged("belongs to another cluster")
+        .wait_until_logged("belongs to another cluster")
         .await;
 
     cluster.start_all();
@@ -274,7 +274,7 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
     for member in &cluster.members {
         balancer
             .process
-            .until_logged(&format!("backend found backend={}", member.address()))
+            .wait_until_logged(&format!("backend found backend={}", member.address()))
             .await;
     }
 

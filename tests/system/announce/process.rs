@@ -37,11 +37,11 @@ async fn requests_finish_before_the_command_gets_the_signal() {
         (Signal::USR2, "USR2"),
     ] {
         app.signal(signal);
-        app.until_logged(&format!("got SIG{name}")).await;
+        app.wait_until_logged(&format!("got SIG{name}")).await;
     }
 
     let slow_request = tokio::spawn(get(web_port, "/slow"));
-    app.until_logged("a slow request has begun").await;
+    app.wait_until_logged("a slow request has begun").await;
     app.signal(Signal::INT);
     fixture.wait_for_announcements(0).await;
 
@@ -66,7 +66,7 @@ async fn drain_ends_on_timeout_or_second_signal() {
         ));
         fixture.wait_for_announcements(1).await;
         let slow_request = tokio::spawn(get(port, "/slow"));
-        app.until_logged("a slow request has begun").await;
+        app.wait_until_logged("a slow request has begun").await;
 
         app.signal(Signal::TERM);
         fixture.wait_for_announcements(0).await;
@@ -119,7 +119,7 @@ async fn a_command_is_announced_only_once_it_is_healthy() {
     };
 
     let (app, _) = fixture.announce("--health /ready -- python -m server $port");
-    app.until_logged("not announced yet").await;
+    app.wait_until_logged("not announced yet").await;
     fixture.wait_for_announcements(0).await;
 
     // The server passes the health check `/ready` once this file exists.
@@ -135,7 +135,7 @@ async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
 
     let announce = format!(
         "quorate announce app --address 127.0.0.1:{}",
-        quorate_harness::free_ports(1)
+        quorate_harness::reserve_ports(1)
     );
     // The child gets stdin and its exact arguments, and ignores SIGHUP under `nohup`. The last two
     // commands print the exit codes of failed starts.
@@ -164,6 +164,6 @@ async fn a_path_of_another_service_causes_a_warning() {
         .run_script(r#"quorate put services/other '{"path": "/b"}'"#)
         .await;
     let (app, _) = fixture.announce("--path /a,/b -- python -m server $port");
-    app.until_logged("the path /b is reserved for the service other")
+    app.wait_until_logged("the path /b is reserved for the service other")
         .await;
 }

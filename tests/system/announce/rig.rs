@@ -9,8 +9,8 @@ use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use quorate_harness::{
-    Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports, python_venv_bin,
-    quorate_dir,
+    Browser, Cluster, DEADLINE, Launcher, Process, eventually, python_venv_bin, quorate_dir,
+    reserve_ports,
 };
 use serde_json::Value;
 
@@ -85,7 +85,7 @@ impl AnnounceFixture {
     }
 
     pub(super) fn announce_as(&self, service: &str, extra_args: &str) -> (Process, u16) {
-        let port = free_ports(1);
+        let port = reserve_ports(1);
         let script = format!(
             "port={port}; exec quorate announce {service} --address {} {extra_args}",
             url(port)
@@ -98,7 +98,7 @@ impl AnnounceFixture {
 
     /// Starts a balancer, and returns it with its port for HTTP.
     pub(super) fn start_balancer(&self) -> (Process, u16) {
-        let port = free_ports(3);
+        let port = reserve_ports(3);
         let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
         let script = format!(
             "exec quorate balancer --seed $ETCDCTL_ENDPOINTS --web-routes --check-timeout 30s \

@@ -101,12 +101,12 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
         "guests",
         &format!("exec python -m guests ws://127.0.0.1:{web_port}/chat"),
     );
-    chat_clients.until_logged("all are here").await;
+    chat_clients.wait_until_logged("all are here").await;
     // In a round, all chat clients exchange messages, and report how many had lost their
     // connections.
     let run_chat_round = async |expected: &str| {
         chat_clients.signal(Signal::USR1);
-        chat_clients.until_logged(expected).await;
+        chat_clients.wait_until_logged(expected).await;
     };
     let readers = SiteLoad::start(web_port, &reqwest::Method::GET);
 
@@ -115,7 +115,7 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     writers.assert_no_failures().await;
     let (first_site, _) = &mut sites[0];
     assert!(first_site.terminate(DEADLINE).await.success());
-    first_site.start_again();
+    first_site.start_or_restart();
 
     // The loss of the store's leader affects neither requests nor chat connections.
     let leader = fixture.cluster.leader().await;
@@ -135,7 +135,7 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     // Two of the six instances have crashed.
     fixture.wait_for_announcements(4).await;
     let (crashed_site, _) = &mut sites[1];
-    crashed_site.start_again();
+    crashed_site.start_or_restart();
     wait_for_all_instances(web_port, "/site", &ports).await;
     readers.assert_no_failures().await;
     run_chat_round("round 3: 0 had to reconnect").await;

@@ -9,7 +9,7 @@ use quorate_needs::Need;
 fn can_run_script() -> bool {
     let need = Need {
         what: "root, network namespaces with a tun device, and Python",
-        cure: "install the Debian packages python3 and iproute2, and run as root, outside of containers",
+        how_to_get: "install the Debian packages python3 and iproute2, and run as root, outside of containers",
     };
     let is_supported = Command::new("unshare")
         .args([

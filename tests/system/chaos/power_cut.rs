@@ -13,7 +13,7 @@ use serde_json::Value;
 fn can_cut_power() -> bool {
     let need = Need {
         what: "root, a loop device and Python",
-        cure: "install the Debian packages python3 and e2fsprogs, and run as root, outside of containers",
+        how_to_get: "install the Debian packages python3 and e2fsprogs, and run as root, outside of containers",
     };
     let is_supported = Command::new("unshare")
         .args([

@@ -13,7 +13,7 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     // If Python is missing, the test is reported as skipped.
     let need = Need {
         what: "Python",
-        cure: "install the Debian package python3",
+        how_to_get: "install the Debian package python3",
     };
     if !need.is_met(Command::new("python3").arg("-V").output().is_ok()) {
         return;

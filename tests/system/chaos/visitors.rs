@@ -10,7 +10,7 @@ use std::process::Stdio;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::RangeRequest;
-use quorate_harness::{Browser, DEADLINE, Execute, free_ports, quorate, quorate_path};
+use quorate_harness::{Browser, DEADLINE, Execute, quorate, quorate_path, reserve_ports};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
@@ -111,7 +111,7 @@ fn broken_form_fails_the_run() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_run_removes_only_its_own_names() {
     let dir = tempfile::tempdir().unwrap();
-    let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &[]);
+    let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), &[]);
     demo.wait_for_line(&["Ctrl-C"]).await;
     // The port after the base port is the web port of the balancer.
     let browser = Browser::new(format!("http://127.0.0.1:{}", demo.base_port + 1));

@@ -52,7 +52,7 @@ const LIVE_REGIONS_SCRIPT: &str = "return ['h1', '.verdict'].map((part) => docum
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_history_is_readable_despite_a_wrong_clock() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -97,7 +97,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -69,7 +69,7 @@ async fn grant_permissions(root: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_show_what_a_restricted_user_may_read() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -26,7 +26,7 @@ const KEYS: [(&[u8], &str, &str, &str); 5] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_selection_survives_a_reload_and_follows_the_back_button() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

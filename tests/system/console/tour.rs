@@ -50,7 +50,7 @@ async fn press_tour_button(browser: &Browser, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tour_registers_a_name_and_keeps_the_focus() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -25,7 +25,7 @@ const CONCURRENT_WRITE: &str =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -88,7 +88,7 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -123,7 +123,7 @@ async fn check_editor(console: &ConsoleFixture) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_are_shown_and_edited_exactly() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -61,7 +61,7 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
         .await;
     env.repair_archive();
     site.cluster.nodes[0]
-        .until_logged("its archive has data")
+        .wait_until_logged("its archive has data")
         .await;
 
     let status = env.run_unchecked(&site.with_endpoints("status --check"));
@@ -192,7 +192,7 @@ async fn unarchived_revisions_are_dropped_before_the_quota_is_full() {
         site.run(&format!("compact {revision}"));
     }
     site.cluster.nodes[0]
-        .until_logged("the archive may lack: the quota")
+        .wait_until_logged("the archive may lack: the quota")
         .await;
 }
 

@@ -533,7 +533,7 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
 fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied() {
     let need = quorate_needs::Need {
         what: "Python",
-        cure: "install the Debian package python3",
+        how_to_get: "install the Debian package python3",
     };
     let has_python = need.is_met(
         std::process::Command::new("python3")

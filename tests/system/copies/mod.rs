@@ -24,10 +24,10 @@ use tempfile::TempDir;
 /// The path of the MinIO binary. `None` if it is not installed, in which case the test is skipped.
 pub(crate) fn minio_binary() -> Option<&'static str> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
-    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
+    // If the prerequisite is missing, the test counts as skipped; `how_to_get` says how to get it.
     let need = Need {
         what: "MinIO",
-        cure: "install micromamba, and run scripts/s3-server",
+        how_to_get: "install micromamba, and run scripts/s3-server",
     };
     need.is_met(Path::new(path).exists()).then_some(path)
 }
@@ -170,7 +170,7 @@ impl Site<'_> {
     async fn start(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
             node.add_flags(flags.split_whitespace());
-            node.start_again();
+            node.start_or_restart();
         }
         self.cluster.agreed_leader().await;
     }
@@ -190,7 +190,7 @@ impl Site<'_> {
     async fn restart_leader(&mut self) {
         let leader = self.cluster.agreed_leader().await;
         self.cluster.nodes[leader].kill();
-        self.cluster.nodes[leader].start_again();
+        self.cluster.nodes[leader].start_or_restart();
         self.cluster.agreed_leader().await;
     }
 

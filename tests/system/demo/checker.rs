@@ -6,7 +6,7 @@
 use kv_client::{Client, Config, Rewrite};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use kv_proto::mvccpb::KeyValue;
-use quorate_harness::{DEADLINE, eventually, free_ports, put};
+use quorate_harness::{DEADLINE, eventually, put, reserve_ports};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ impl CheckerFixture {
         let dir = tempfile::tempdir().unwrap();
         let mut demo = Demo::start(
             dir.path(),
-            free_ports(PORT_COUNT),
+            reserve_ports(PORT_COUNT),
             &["--no-web-apps", "--nodes=1"],
         );
         let address = demo.wait_for_line(&["#demo="]).await;

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::{MemberAddRequest, RangeRequest};
-use quorate_harness::{DEADLINE, eventually, free_ports, put, quorate_path};
+use quorate_harness::{DEADLINE, eventually, put, quorate_path, reserve_ports};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -28,7 +28,7 @@ struct DemoFixture {
 impl DemoFixture {
     async fn start(args: &[&str]) -> DemoFixture {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), args);
+        let mut demo = Demo::start(dir.path(), reserve_ports(PORT_COUNT), args);
         demo.wait_until_ready().await;
 
         let first_node_port = demo.base_port + 10;
@@ -152,7 +152,7 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
 
     // A run refuses to start while a member has no running node.
     let add_unstarted = MemberAddRequest {
-        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_ports(1))],
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", reserve_ports(1))],
         is_learner: true,
     };
     fixture.client.member_add(add_unstarted).await.unwrap();

@@ -1,6 +1,6 @@
 //! The full disk sweep: runs all cases, and prints a line for each and a summary.
 //!
-//! A case either corrupts a file, or injects a fault at a `Point`: the nth operation of one kind on
+//! A case either corrupts a file, or injects a fault at a `FaultPoint`: the nth operation of one kind on
 //! one kind of file, during a `Phase` of the node's activity such as its start.
 //! `sweep_env_var("X")` reads the variable `QUORATE_SWEEP_X`.
 
@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_harness::{Fault, Point};
+use quorate_harness::{Fault, FaultPoint};
 use regex::Regex;
 
 use super::damage::{self, CorruptionCase, NodeState};
@@ -18,7 +18,7 @@ use super::summary::Summary;
 use super::{CaseResult, Outcome, operations, seeded_random, sweep_env_var};
 
 enum CaseKind {
-    Operation(Phase, Point),
+    Operation(Phase, FaultPoint),
     Damage(CorruptionCase),
 }
 
@@ -41,7 +41,7 @@ impl Case {
     /// as possible. Repetitions of an operation come later, and those of reads much later.
     fn sort_key(&self) -> (usize, usize) {
         // Kills apply only to operations that change files.
-        let changes_files = |point: &Point| Fault::Kill.applies_to(&point.operation);
+        let changes_files = |point: &FaultPoint| Fault::Kill.applies_to(&point.operation);
         let rank = match &self.kind {
             CaseKind::Operation(_, point) if changes_files(point) => point.nth,
             CaseKind::Operation(_, point) => point.nth.pow(3),
@@ -57,7 +57,7 @@ impl Case {
                 // Only I/O errors also apply to reads.
                 let startup_operation_count = if point.fault == Fault::Io { 200 } else { 30 };
                 let (any_operation, any_file) = ("*", "*");
-                let second_fault = Point::new(
+                let second_fault = FaultPoint::new(
                     point.fault,
                     any_operation,
                     any_file,

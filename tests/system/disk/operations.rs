@@ -2,12 +2,12 @@
 //! must be enough to recover.
 //!
 //! A sweep repeats this for all points of a phase. A `Phase` is an activity of a node, such as its
-//! start or a compaction. A `Point` is a fault at the nth operation of one kind on one kind of
+//! start or a compaction. A `FaultPoint` is a fault at the nth operation of one kind on one kind of
 //! file. The `Whole` outcomes mean that all nodes serve all data in the end.
 
 use std::time::Duration;
 
-use quorate_harness::{Fault, FaultyDisk, Point};
+use quorate_harness::{Fault, FaultPoint, FaultyDisk};
 use tokio::time::{sleep, timeout};
 
 use super::phase::Phase;
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) async fn discover_fault_points(
     fixture: &mut SweepFixture,
     phase: Phase,
-) -> CaseResult<Vec<Point>> {
+) -> CaseResult<Vec<FaultPoint>> {
     phase.prepare(fixture).await?;
     let sweep_cluster = &mut fixture.sweep_cluster;
     let disk = sweep_cluster.disks[phase.faulty_nodes(sweep_cluster)[0]].clone();
@@ -36,7 +36,7 @@ pub(super) async fn discover_fault_points(
     // Operations count from 1, so this fault never occurs, and the disk only records them.
     let nth = 0;
     let (any_operation, any_file) = ("*", "*");
-    disk.fail_at(&Point::new(Fault::Io, any_operation, any_file, nth));
+    disk.fail_at(&FaultPoint::new(Fault::Io, any_operation, any_file, nth));
     phase.run(sweep_cluster).await?;
     sleep(GRACE_PERIOD).await;
     sweep_cluster.kill(&sweep_cluster.all_nodes());
@@ -53,7 +53,7 @@ pub(super) async fn discover_fault_points(
             .into_iter()
             .filter(|fault| fault.applies_to(&operation))
         {
-            points.extend((1..=count).map(|nth| Point::new(fault, &operation, &file, nth)));
+            points.extend((1..=count).map(|nth| FaultPoint::new(fault, &operation, &file, nth)));
         }
     }
     Ok(points)
@@ -67,8 +67,8 @@ pub(super) async fn discover_fault_points(
 pub(super) async fn run(
     fixture: &mut SweepFixture,
     phase: Phase,
-    point: &Point,
-    recovery_point: &Point,
+    point: &FaultPoint,
+    recovery_point: &FaultPoint,
     grace_period: Option<Duration>,
 ) -> CaseResult<Outcome> {
     phase.prepare(fixture).await?;
@@ -132,7 +132,7 @@ pub(super) async fn run(
 /// failed, or `None` if the point was not reached.
 async fn run_with_fault(
     disks: &[FaultyDisk],
-    point: &Point,
+    point: &FaultPoint,
     grace_period: Duration,
     work: impl Future<Output = CaseResult>,
 ) -> CaseResult<Option<String>> {
@@ -156,7 +156,7 @@ async fn run_with_fault(
     if timeout(grace_period, wait_for_fault()).await.is_err() {
         // No fault has occurred, so the work must have succeeded.
         result?;
-    } else if disks.iter().any(|disk| disk.hit().is_none()) {
+    } else if disks.iter().any(|disk| disk.failed_operation().is_none()) {
         // Give the other members time to reach the fault as well.
         sleep(FAULT_DURATION).await;
     }

@@ -104,7 +104,7 @@ impl SweepCluster {
     pub(super) fn start(&mut self, nodes: &[usize]) {
         for &index in nodes {
             if !self.is_alive(index) {
-                self.cluster.nodes[index].start_again();
+                self.cluster.nodes[index].start_or_restart();
             }
         }
     }

@@ -1,12 +1,12 @@
 //! The short disk sweep: cases whose fault occurs in every run, however busy the machine is.
 //!
 //! A sweep tries one disk fault after another on real nodes. A `Phase` is what the nodes do
-//! meanwhile, such as installing a snapshot, and a `Point` is the file operation that fails.
+//! meanwhile, such as installing a snapshot, and a `FaultPoint` is the file operation that fails.
 //!
 //! `Corruption::Bit` flips a bit at a position in the file, `Value` flips one in the stored value
 //! with that index, and `Older` replaces the file with an earlier copy.
 
-use quorate_harness::{Fault, Point};
+use quorate_harness::{Fault, FaultPoint};
 
 use super::damage::{self, CorruptionCase, LOG_FILE, NodeState, VALUE_FILE};
 use super::harm::{Corruption, FILE_MIDDLE_PERMILLE, FILE_START_PERMILLE};
@@ -30,9 +30,9 @@ async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &st
     let mut fixture = SweepFixture::new(cluster_size);
     for &(phase, fault, operation, file) in cases {
         let occurrence = 1;
-        let point = Point::new(fault, operation, file, occurrence);
+        let point = FaultPoint::new(fault, operation, file, occurrence);
         // The tenth operation of the next start, of any kind and on any file.
-        let second_fault = Point::new(fault, "*", "*", 10);
+        let second_fault = FaultPoint::new(fault, "*", "*", 10);
         let result = Box::pin(operations::run(
             &mut fixture,
             phase,

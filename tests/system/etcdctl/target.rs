@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
+use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, Process, quorate, reserve_ports};
 use quorate_oracle as oracle;
 
 /// The cost is low because etcdctl logs in for every command, and gives up after two seconds. Both
@@ -98,7 +98,7 @@ impl Target {
     pub(crate) async fn start_with_balancer(member_count: usize) -> Target {
         let cluster = launcher(member_count).start().await;
 
-        let port = free_ports(3);
+        let port = reserve_ports(3);
         let args = [
             "balancer".to_owned(),
             format!("--listen-client=127.0.0.1:{port}"),
@@ -112,7 +112,9 @@ impl Target {
 
         let mut balancer = Process::start("balancer", cluster.dir(), args);
         let endpoint = format!("http://127.0.0.1:{port}");
-        balancer.until_ok(&format!("{endpoint}/readyz")).await;
+        balancer
+            .wait_until_url_succeeds(&format!("{endpoint}/readyz"))
+            .await;
         Target {
             endpoint,
             _balancer: Some(balancer),

@@ -52,14 +52,14 @@ async fn the_whole_cluster_is_restored_as_in_the_manual() {
         fixture.roll_back_data_dir(index);
     }
     // The member with the newest disk starts first, so that the cluster keeps its writes.
-    fixture.cluster.nodes[newest_disk].start_again();
+    fixture.cluster.nodes[newest_disk].start_or_restart();
     let status_command =
         command_from_docs("quorate endpoint status").replace("URL", fixture.url(newest_disk));
     fixture
         .wait_until_member_is_listed(newest_disk, &status_command)
         .await;
-    fixture.cluster.nodes[leader].start_again();
-    fixture.cluster.nodes[other_follower].start_again();
+    fixture.cluster.nodes[leader].start_or_restart();
+    fixture.cluster.nodes[other_follower].start_or_restart();
     fixture.assert_healthy_and_serves("a=1 b=2").await;
 }
 
@@ -75,13 +75,15 @@ async fn older_disks_do_not_outvote_an_intact_member() {
     // After the leader's rollback, two of the three members lack `a` and `b`.
     fixture.cluster.nodes[leader].kill();
     fixture.roll_back_data_dir(leader);
-    fixture.cluster.nodes[leader].start_again();
-    fixture.cluster.nodes[stopped].start_again();
+    fixture.cluster.nodes[leader].start_or_restart();
+    fixture.cluster.nodes[stopped].start_or_restart();
 
     // Wait for `stopped` only. If a busy machine has caused an election, the restored member is
     // recognized as an older copy, and exits.
     let readyz_url = format!("{}/readyz", fixture.url(stopped));
-    fixture.cluster.nodes[stopped].until_ok(&readyz_url).await;
+    fixture.cluster.nodes[stopped]
+        .wait_until_url_succeeds(&readyz_url)
+        .await;
     fixture.put_pairs(stopped, "c=3").await;
     for index in [stopped, intact] {
         assert_eq!(fixture.read_pairs(fixture.url(index)).await, "a=1 b=2 c=3");
@@ -126,7 +128,7 @@ async fn rebootstrap_majority(launcher: Launcher) -> ForkFixture {
         fixture.cluster.wipe(index);
     }
     for index in [1, 2] {
-        fixture.cluster.nodes[index].start_again();
+        fixture.cluster.nodes[index].start_or_restart();
     }
 
     fixture.cluster.ready().await;
@@ -137,7 +139,7 @@ async fn rebootstrap_majority(launcher: Launcher) -> ForkFixture {
 /// Starts the survivor of `rebootstrap_majority`, which is the first member. Checks that it serves
 /// nothing, keeps its data, and does not disturb the new cluster.
 async fn assert_survivor_is_isolated(mut fixture: ForkFixture) {
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     for index in [1, 0] {
         let status = fixture
             .wait_for_output(index, "quorate status", FORK_STATUS_PREFIX)
@@ -210,7 +212,7 @@ async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
 async fn survivor_with_join_keeps_its_data_beside_a_rebootstrapped_cluster() {
     let initial_size = 2;
     let mut fixture = rebootstrap_majority(Launcher::new(3).joining(initial_size)).await;
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     eventually("the survivor reports the other cluster", || async {
         let output = fixture
             .run_unchecked(fixture.url(0), "quorate status")
@@ -249,15 +251,15 @@ async fn foreign_node_does_not_keep_the_majority_from_starting() {
     ];
     foreign.start_all();
     foreign.nodes[0]
-        .until_ok(&format!("{}/readyz", replaced_member.client_url))
+        .wait_until_url_succeeds(&format!("{}/readyz", replaced_member.client_url))
         .await;
 
     // At first, the restarted member can reach only the node with the foreign disk.
-    fixture.cluster.nodes[1].start_again();
+    fixture.cluster.nodes[1].start_or_restart();
     fixture
         .wait_until_member_is_listed(1, "quorate endpoint status")
         .await;
-    fixture.cluster.nodes[2].start_again();
+    fixture.cluster.nodes[2].start_or_restart();
     fixture.assert_all_serve("a=1").await;
     fixture
         .wait_for_output(1, "quorate status", "[other-cluster]")

@@ -55,12 +55,12 @@ impl ForkedCluster {
         }
 
         for index in self.restored {
-            self.fixture.cluster.nodes[index].start_again();
+            self.fixture.cluster.nodes[index].start_or_restart();
         }
         for index in self.restored {
             let readyz_url = format!("{}/readyz", self.fixture.url(index));
             self.fixture.cluster.nodes[index]
-                .until_ok(&readyz_url)
+                .wait_until_url_succeeds(&readyz_url)
                 .await;
         }
 
@@ -78,7 +78,7 @@ impl ForkedCluster {
             .terminate(DEADLINE)
             .await;
         fork.diverge().await;
-        fork.fixture.cluster.nodes[fork.intact].start_again();
+        fork.fixture.cluster.nodes[fork.intact].start_or_restart();
         fork
     }
 
@@ -248,7 +248,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(intact).to_str().unwrap());
     fixture.run_on_member(intact, &(recover + " --yes")).await;
-    fixture.cluster.nodes[intact].start_again();
+    fixture.cluster.nodes[intact].start_or_restart();
     fixture.assert_all_serve(INTACT_PAIRS).await;
 
     for index in fork.restored {
@@ -276,7 +276,7 @@ async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
     fork.assert_only_majority_serves().await;
 
     let old_dir = fork.fixture.move_data_dir_aside(fork.intact).await;
-    fork.fixture.cluster.nodes[fork.intact].start_again();
+    fork.fixture.cluster.nodes[fork.intact].start_or_restart();
     assert_eq!(fork.fixture.salvage_pairs(&old_dir).await, INTACT_PAIRS);
     fork.fixture.assert_healthy_and_serves(MAJORITY_PAIRS).await;
 }
@@ -302,13 +302,13 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     // Without its data, the first member creates the cluster again, and is its only voter.
     fixture.cluster.kill_all();
     fixture.cluster.wipe(0);
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     fixture.cluster.ready().await;
     fixture.put_pairs(0, "a=new").await;
 
     // The other two return with the original log. They are its majority, and outvote the first.
-    fixture.cluster.nodes[1].start_again();
-    fixture.cluster.nodes[2].start_again();
+    fixture.cluster.nodes[1].start_or_restart();
+    fixture.cluster.nodes[2].start_or_restart();
     fixture
         .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
@@ -318,7 +318,7 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     fixture.move_data_dir_aside(1).await;
     fixture.move_data_dir_aside(2).await;
 
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     let status = fixture
         .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
@@ -330,6 +330,6 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(0).to_str().unwrap());
     fixture.run_on_member(0, &(recover + " --yes")).await;
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     fixture.assert_all_serve("a=new").await;
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use kv_process::child::Signal;
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate_dir,
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, quorate_dir, reserve_ports,
 };
 use serde_json::Value;
 
@@ -66,7 +66,7 @@ impl ForkFixture {
             .unwrap();
         arguments[flag_position + 1] = initial_cluster;
 
-        fixture.cluster.nodes[0].start_again();
+        fixture.cluster.nodes[0].start_or_restart();
         fixture.cluster.ready().await;
         fixture
     }
@@ -287,7 +287,7 @@ impl ForkFixture {
             arguments[position + 1] = value.trim_matches('"').to_owned();
         }
 
-        self.cluster.nodes[index].start_again();
+        self.cluster.nodes[index].start_or_restart();
     }
 
     /// The manual's command that adds a member again.
@@ -312,7 +312,7 @@ impl ForkFixture {
         self.run_on_member(0, &command_from_docs("quorate snapshot restore"))
             .await;
 
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         let dir = self.cluster.dir();
         let line = command_from_docs("quorate node");
         // Replace the data directory and the two ports that the manual uses.
@@ -325,7 +325,7 @@ impl ForkFixture {
 
         let mut spare = Process::start("spare", dir, arguments);
         spare
-            .until_ok(&format!("http://127.0.0.1:{port}/readyz"))
+            .wait_until_url_succeeds(&format!("http://127.0.0.1:{port}/readyz"))
             .await;
         (spare, format!("127.0.0.1:{port}"))
     }

@@ -31,8 +31,10 @@ async fn recover_in_place(fixture: &mut ForkFixture) {
     recover(fixture, &old_dir, fixture.data_dir(0)).await;
 
     let readyz_url = format!("{}/readyz", fixture.url(0));
-    fixture.cluster.nodes[0].start_again();
-    fixture.cluster.nodes[0].until_ok(&readyz_url).await;
+    fixture.cluster.nodes[0].start_or_restart();
+    fixture.cluster.nodes[0]
+        .wait_until_url_succeeds(&readyz_url)
+        .await;
     fixture.put_pairs(0, "new=1").await;
 }
 
@@ -86,7 +88,7 @@ async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_da
 
     // The fence is permanent: it holds after a restart, even while the recovered member is down.
     fixture.cluster.nodes[0].kill();
-    fixture.cluster.nodes[1].start_again();
+    fixture.cluster.nodes[1].start_or_restart();
     assert_fenced(&mut fixture, 1).await;
     let pairs_on_disk = fixture.salvage_pairs(fixture.data_dir(1)).await;
     assert_eq!(pairs_on_disk, "old=1");
@@ -106,7 +108,7 @@ async fn a_member_that_joined_the_recovered_cluster_fences_a_lost_one() {
 
     // With the recovered member down, only the one that joined can fence the lost member.
     fixture.cluster.nodes[0].kill();
-    fixture.cluster.nodes[2].start_again();
+    fixture.cluster.nodes[2].start_or_restart();
     assert_fenced(&mut fixture, 2).await;
 }
 
@@ -123,15 +125,15 @@ async fn a_practice_recovery_does_not_fence_production() {
     practice.start_all();
     practice.ready().await;
 
-    fixture.cluster.nodes[1].start_again();
-    fixture.cluster.nodes[2].start_again();
+    fixture.cluster.nodes[1].start_or_restart();
+    fixture.cluster.nodes[2].start_or_restart();
     fixture.assert_all_serve("old=1").await;
 
     // At a restart, the practice node contacts the production member named in its flags.
     practice.kill_all();
     practice.start_all();
     practice.ready().await;
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     fixture.assert_healthy_and_serves("old=1").await;
 }
 
@@ -141,9 +143,9 @@ async fn a_wiped_initial_member_creates_no_cluster_while_a_later_member_runs() {
     fixture.cluster.nodes[0].kill();
     fixture.cluster.wipe(0);
 
-    fixture.cluster.nodes[0].start_again();
+    fixture.cluster.nodes[0].start_or_restart();
     fixture.cluster.nodes[0]
-        .until_logged("not creating a new cluster")
+        .wait_until_logged("not creating a new cluster")
         .await;
     assert!(!fixture.data_dir(0).join("store").exists());
 }
@@ -169,11 +171,11 @@ async fn a_wiped_machine_in_the_flags_does_not_stop_a_cluster_that_has_moved() {
         }
         fixture.cluster.wipe(0);
         fixture.cluster.nodes[0].add_flags(flags.iter().copied());
-        fixture.cluster.nodes[0].start_again();
+        fixture.cluster.nodes[0].start_or_restart();
         fixture.cluster.ready().await;
         fixture.put_pairs(0, "other=1").await;
 
-        fixture.cluster.nodes[1].start_again();
+        fixture.cluster.nodes[1].start_or_restart();
         fixture.cluster.ready().await;
         assert_eq!(fixture.read_pairs(fixture.url(1)).await, "old=1");
         assert_eq!(fixture.read_pairs(fixture.url(0)).await, "other=1");

@@ -24,7 +24,7 @@ async fn open_form(is_javascript_enabled: bool) -> (System, Browser) {
 
 async fn wait_for_usable_web_apps(system: &System, expected_count: u64) {
     eventually("usable web apps", || async {
-        let (_, usable) = system.web_apps().await?;
+        let (_, usable) = system.web_app_counts().await?;
         if usable == expected_count {
             Ok(())
         } else {
@@ -43,7 +43,7 @@ async fn register(browser: &Browser, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_resends_a_name_until_the_balancer_is_back() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
     let is_javascript_enabled = true;
@@ -54,7 +54,7 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     browser.fill("Your name", &[("name", "Ada")]).await;
     browser.wait_for_text("Not confirmed yet").await;
 
-    system.balancer.start_again();
+    system.balancer.start_or_restart();
     browser.wait_for_text("Ada is registered").await;
     assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
 
@@ -67,7 +67,7 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
     let is_javascript_enabled = false;
@@ -87,7 +87,7 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
         .await;
 
     wait_for_usable_web_apps(&system, 0).await;
-    system.web[0].start_again();
+    system.web[0].start_or_restart();
     wait_for_usable_web_apps(&system, 1).await;
     browser.press("Try again").await;
     browser.wait_for_text("Kurt Gödel is registered").await;

@@ -5,7 +5,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate_path};
+use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate_path, reserve_ports};
 
 /// A directory and two ports for single-node clusters, which a test starts one after the other.
 struct TestHost {
@@ -17,7 +17,7 @@ struct TestHost {
 impl TestHost {
     fn new() -> TestHost {
         let dir = tempfile::tempdir().unwrap();
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         TestHost { dir, port }
     }
 

@@ -5,7 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
+use quorate_harness::{
+    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+};
 use tempfile::TempDir;
 
 /// The output of a client command.
@@ -23,7 +25,7 @@ struct TestHost {
 
 impl TestHost {
     fn new() -> TestHost {
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         TestHost {
             dir: tempfile::tempdir().unwrap(),
             client_url: format!("http://127.0.0.1:{port}"),
@@ -76,7 +78,7 @@ impl TestHost {
         let url = format!("{}/readyz", self.client_url);
         eventually("the node", || {
             // Panics if the node has exited.
-            node.check();
+            node.assert_no_unexpected_exit();
             async {
                 let response = reqwest::get(&url)
                     .await
@@ -390,7 +392,7 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
 #[tokio::test]
 async fn balancer_tolerates_stray_characters_in_variables() {
     let host = TestHost::new();
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let variables = [
         format!("QUORATE_SEED={},\r", host.client_url),
         format!("QUORATE_LISTEN_CLIENT=\"127.0.0.1:{port}\"\r"),

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use quorate_harness::{DEADLINE, Process, eventually, free_ports, quorate_path};
+use quorate_harness::{DEADLINE, Process, eventually, quorate_path, reserve_ports};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -60,7 +60,7 @@ fn parse_json_log(log: &str) -> Vec<Value> {
 #[tokio::test]
 async fn json_lines_go_to_all_outputs() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let flags = "--log-format json --log-outputs stdout,etcd.log --discovery-password secret";
     let mut node = start_node(dir.path(), port, flags);
     fail_a_handshake(port).await;
@@ -99,7 +99,7 @@ async fn json_lines_go_to_all_outputs() {
 #[tokio::test]
 async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let mut node = start_node(
         dir.path(),
         port,
@@ -130,7 +130,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
 #[tokio::test]
 async fn repeated_handshake_failures_are_rate_limited_in_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let started = std::time::Instant::now();
     let mut node = start_node(dir.path(), port, "");
 

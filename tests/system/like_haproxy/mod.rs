@@ -6,7 +6,7 @@
 
 mod proxies;
 
-use quorate_harness::{Process, free_ports};
+use quorate_harness::{Process, reserve_ports};
 use serde_json::Value;
 
 use proxies::{KnownDifference, Proxies, Service, TestEnv};
@@ -48,7 +48,7 @@ fn is_header_stripped(outcome: &Value, header: &str) -> bool {
 
 /// Starts a Python module with its arguments, in which `PORT` stands for a free port.
 fn start_server(env: &TestEnv, command: &str) -> (Process, u16) {
-    let port = free_ports(1);
+    let port = reserve_ports(1);
     let command = command.replace("PORT", &port.to_string());
     (env.start_python(&format!("server-{port}"), &command), port)
 }

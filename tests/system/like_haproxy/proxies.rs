@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use quorate_harness::{
-    DEADLINE, Process, eventually, free_ports, put, python_venv_bin, single_node,
+    DEADLINE, Process, eventually, put, python_venv_bin, reserve_ports, start_single_node,
 };
 use quorate_needs::Need;
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ impl TestEnv {
             .find(|file| file.exists());
         let need = Need {
             what: "HAProxy",
-            cure: "install the Debian package haproxy",
+            how_to_get: "install the Debian package haproxy",
         };
         if !need.is_met(haproxy.is_some()) {
             return None;
@@ -101,9 +101,9 @@ impl<'a> Proxies<'a> {
             Service::Grpc(ports) => (ports.to_vec(), "/test.Peer", "grpc", "proto h2"),
         };
         let dir = env.dir.path();
-        let (node, client) = single_node(dir).await;
-        let haproxy_port = free_ports(1);
-        let balancer_port = free_ports(3);
+        let (node, client) = start_single_node(dir).await;
+        let haproxy_port = reserve_ports(1);
+        let balancer_port = reserve_ports(3);
 
         let mut config = format!("{HAPROXY_CONFIG}  bind 127.0.0.1:{haproxy_port}\n");
         for port in &ports {

@@ -353,7 +353,7 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
         )
         .await;
     short_timeout_call.end();
-    let (grpc_status, _) = short_timeout_call.answer().await;
+    let (grpc_status, _) = short_timeout_call.wait_for_status_or_data().await;
     assert_eq!(grpc_status, "8 etcdserver:%20too%20many%20requests");
     assert!(
         node.sum_metrics(WAITING_METRIC).await > 0.0,

@@ -1,6 +1,6 @@
 //! A balancer whose seeds include a copy of its cluster, with the same cluster ID and member ID.
 
-use quorate_harness::{Cluster, Launcher, Process, eventually, free_ports};
+use quorate_harness::{Cluster, Launcher, Process, eventually, reserve_ports};
 use serde_json::Value;
 
 use super::status::{enable_auth, http_client, run_client};
@@ -15,7 +15,7 @@ impl Balancer {
     /// Starts a balancer without credentials, so it must identify clusters that require
     /// authentication from the information that they give to anonymous clients.
     fn start(cluster: &Cluster, seeds: &str) -> Balancer {
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         let arguments = [
             "balancer".to_owned(),
             format!("--listen-client=127.0.0.1:{port}"),
@@ -76,7 +76,7 @@ fn prepare_duplicate(cluster: &Cluster) -> Cluster {
         .iter()
         .position(|argument| argument == "--listen-peer-urls")
         .unwrap();
-    arguments[flag_index + 1] = format!("http://127.0.0.1:{}", free_ports(1));
+    arguments[flag_index + 1] = format!("http://127.0.0.1:{}", reserve_ports(1));
     duplicate
 }
 
@@ -127,7 +127,7 @@ async fn an_election_or_new_disks_at_the_same_addresses_exclude_no_node() {
 
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill();
-    cluster.nodes[leader].start_again();
+    cluster.nodes[leader].start_or_restart();
     cluster.ready().await;
     balancer.wait_for_state(&cluster, "up").await;
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_harness::{Execute, Process, free_ports, quorate_dir, quorate_path};
+use quorate_harness::{Execute, Process, quorate_dir, quorate_path, reserve_ports};
 use quorate_needs::Need;
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
@@ -27,7 +27,7 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 fn is_installed(program: &'static str, version_arg: &str) -> bool {
     let need = Need {
         what: program,
-        cure: "install it",
+        how_to_get: "install it",
     };
     need.is_met(Command::new(program).arg(version_arg).output().is_ok())
 }
@@ -46,7 +46,7 @@ async fn run_script(name: &str, arguments: &[&str]) -> String {
         ),
         "bash".to_owned(),
         format!("{REPOSITORY}/tests/system/operating/{name}"),
-        free_ports(4).to_string(),
+        reserve_ports(4).to_string(),
     ];
     args.extend(arguments.iter().map(ToString::to_string));
 

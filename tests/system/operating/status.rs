@@ -4,7 +4,7 @@ use std::process::Command;
 
 use quorate_harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually,
-    free_ports, quorate,
+    quorate, reserve_ports,
 };
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
 
     // The login also works on a node that has not had a leader since it started.
     cluster.nodes[0].terminate(DEADLINE).await;
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     wait_for_output(url, "status --user root:secret", "[no-leader]").await;
     for line in ["top --once", "member list --consistency s"] {
         run_client(url, &format!("{line} --user root:secret"))
@@ -119,7 +119,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
 
     // A token that was issued without a leader gains no permissions when the leader returns.
     let token = diagnosis_token(url).await;
-    cluster.nodes[1].start_again();
+    cluster.nodes[1].start_or_restart();
     cluster.ready().await;
     assert_only_shows_status(url, &token).await;
 }
@@ -129,7 +129,7 @@ async fn a_user_sees_what_a_forming_cluster_waits_for() {
     let initial_size = 3;
     let mut cluster = Launcher::new(initial_size).joining(initial_size).prepare();
     // Start only one of the nodes that the cluster needs to form.
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     let url = &cluster.urls()[0];
 
     eventually("the progress", || async {
@@ -206,7 +206,7 @@ async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() 
     let (first, second) = tokio::join!(start(), start());
     tokio::join!(enable_auth(&first), enable_auth(&second));
 
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let arguments = [
         "balancer".to_owned(),
         format!("--listen-client=127.0.0.1:{port}"),
@@ -216,7 +216,7 @@ async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() 
     ];
     let balancer = Process::start("balancer", first.dir(), arguments);
     balancer
-        .until_logged("belongs to another cluster: sending it no requests")
+        .wait_until_logged("belongs to another cluster: sending it no requests")
         .await;
 }
 
@@ -232,7 +232,7 @@ async fn copied_or_wiped_node_with_the_same_ids_is_reported_as_another_cluster()
         .run()
         .assert_success();
 
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let url = format!("http://127.0.0.1:{port}");
     let arguments = [
         "node".to_owned(),
@@ -241,9 +241,11 @@ async fn copied_or_wiped_node_with_the_same_ids_is_reported_as_another_cluster()
         format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
     ];
     let mut duplicate = Process::start("twin", cluster.dir(), arguments);
-    duplicate.until_ok(&format!("{url}/readyz")).await;
+    duplicate
+        .wait_until_url_succeeds(&format!("{url}/readyz"))
+        .await;
 
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     cluster.ready().await;
     let extra_flags = "";
     assert_reports_two_clusters(&cluster.endpoints(), &url, extra_flags, "same ID").await;
@@ -251,14 +253,14 @@ async fn copied_or_wiped_node_with_the_same_ids_is_reported_as_another_cluster()
     // With an empty data directory, the node derives the same IDs again.
     cluster.kill_all();
     cluster.wipe(0);
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     cluster.ready().await;
     assert_reports_two_clusters(&cluster.endpoints(), &url, extra_flags, "same ID").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -283,7 +285,7 @@ async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
         .wait_for_element("//*[@data-empty='Unknown without a leader.']")
         .await;
 
-    system.cluster.nodes[1].start_again();
+    system.cluster.nodes[1].start_or_restart();
     browser.wait_for_text("Reads and writes work").await;
     browser.press("Users").await;
     browser.wait_for_text("Authentication is enabled").await;

@@ -11,7 +11,7 @@
 
 use std::{os::unix::fs::symlink, time::Duration};
 
-use quorate_harness::{Process, free_ports, quorate_path};
+use quorate_harness::{Process, quorate_path, reserve_ports};
 use quorate_needs::Need;
 // Locates the real etcd.
 use quorate_oracle as oracle;
@@ -59,7 +59,7 @@ impl ProcedureRun {
             ),
             format!("SYSTEM={name}"),
             format!("QUORATE={}", quorate_path()),
-            format!("FIRST_PORT={}", free_ports(PORT_COUNT)),
+            format!("FIRST_PORT={}", reserve_ports(PORT_COUNT)),
             "bash".to_owned(),
             format!("{SCRIPTS_DIR}/{procedure}.sh"),
         ];
@@ -72,7 +72,7 @@ impl ProcedureRun {
 fn has_curl() -> bool {
     let need = Need {
         what: "curl",
-        cure: "install it",
+        how_to_get: "install it",
     };
     let version = std::process::Command::new("curl").arg("--version").output();
     need.is_met(version.is_ok())

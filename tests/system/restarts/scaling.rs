@@ -187,9 +187,11 @@ async fn a_replica_that_inherits_the_directory_of_a_removed_member_joins_without
 
     service.scale(4).await;
     service.replicas[3]
-        .until_logged("was removed while it was down")
+        .wait_until_logged("was removed while it was down")
         .await;
-    service.replicas[3].until_logged("ready for clients").await;
+    service.replicas[3]
+        .wait_until_logged("ready for clients")
+        .await;
     let new_id = service.member_id(new_host).await;
     assert_ne!(new_id, old_id);
 

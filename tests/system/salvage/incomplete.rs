@@ -9,7 +9,9 @@ use std::{fs, process::Command};
 
 use kv_client::{Client, Config};
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
-use quorate_harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
+use quorate_harness::{
+    DEADLINE, Fault, FaultPoint, FaultyDisk, Process, eventually, reserve_ports,
+};
 use serde_json::Value;
 
 use super::{EXIT_COMPLETE, EXIT_PARTIAL, Fixture, NO_FLAGS};
@@ -25,14 +27,14 @@ impl Fixture {
 
     /// Starts a cluster of two members: `a` in the directory `data`, and `b` in the directory `b`.
     async fn start_pair(&self) -> [Process; 2] {
-        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)));
+        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", reserve_ports(1)));
         let members = format!("--initial-cluster a={},b={peer}", self.peer_url);
         let listen = format!("--listen-client-urls {client} --listen-peer-urls {peer}");
         let mut node_b = self.prepare_process(
             "b",
             &format!("node --name b --data-dir {{dir}}/b {listen} {members}"),
         );
-        node_b.start_again();
+        node_b.start_or_restart();
         [
             self.start("data", &format!("--name a {members}")).await,
             node_b,
@@ -50,7 +52,7 @@ impl Fixture {
             &format!("node --data-dir {{dir}}/{data_dir} {listen} {flags}"),
         );
 
-        node.start_again();
+        node.start_or_restart();
         assert!(!node.wait_for_exit(DEADLINE).await.success());
         assert!(
             node.log().contains("contains an unfinished restore"),
@@ -139,10 +141,10 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
             let mut command = fixture.prepare_process("interrupted", line);
             let disk = FaultyDisk::attach_to_process(&mut command, &fixture.path("new"));
             let (any_operation, any_file) = ("*", "*");
-            disk.fail_at(&Point::new(fault, any_operation, any_file, nth));
-            command.start_again();
+            disk.fail_at(&FaultPoint::new(fault, any_operation, any_file, nth));
+            command.start_or_restart();
             let status = command.wait_for_exit(DEADLINE).await;
-            let Some(failed_operation) = disk.hit() else {
+            let Some(failed_operation) = disk.failed_operation() else {
                 assert!(status.success(), "{}", command.log());
                 break;
             };
@@ -343,7 +345,7 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     fixture.assert_fails("snapshot status out.db", expected_error);
 
     for node in &mut nodes {
-        node.start_again();
+        node.start_or_restart();
     }
     send(copy_change(3)).await;
     for line in [
@@ -417,7 +419,7 @@ async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
         node.terminate(DEADLINE).await;
 
         let node = fixture.start_with_scheduled_backups().await;
-        node.until_logged("so they are never deleted").await;
+        node.wait_until_logged("so they are never deleted").await;
         // Both cases end at revision 5.
         for _ in unscheduled_writes..3 {
             fixture.run("put a 2");

@@ -20,7 +20,7 @@ const NO_FLAGS: &str = "";
 async fn node_run_as_root_restores_the_ownership_of_its_files() {
     let need = Need {
         what: "root",
-        cure: "run as root",
+        how_to_get: "run as root",
     };
     if !need.is_met(rustix::process::geteuid().is_root()) {
         return;
@@ -69,7 +69,7 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
         .args([fixture.path("disk"), fixture.path("share")]);
     let need = Need {
         what: "bindfs",
-        cure: "install bindfs, and run as root",
+        how_to_get: "install bindfs, and run as root",
     };
     if !need.is_met(rustix::process::geteuid().is_root() && bindfs.succeeds()) {
         return;
@@ -84,7 +84,8 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
         saved.stderr_text().contains("fixed permissions"),
         "{saved:?}"
     );
-    node.until_logged("a scheduled backup is complete").await;
+    node.wait_until_logged("a scheduled backup is complete")
+        .await;
     node.terminate(DEADLINE).await;
 
     fixture.run("snapshot restore share/out.db --data-dir share/restored");

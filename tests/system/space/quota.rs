@@ -123,7 +123,7 @@ async fn an_older_store_gets_its_allowance_once() {
         .joining(initial_size)
         .flags(["--snapshot-count=10"])
         .prepare();
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     cluster.ready().await;
     // The node still has the default quota, so it accepts all puts.
     let key_count = BATCH_SIZE;
@@ -143,7 +143,7 @@ async fn an_older_store_gets_its_allowance_once() {
         node.add_flags(quota_flag());
     }
 
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].start_or_restart();
     wait_for_saved_allowance(&cluster, |bytes| bytes > 0).await;
     // With the allowance, the existing data counts as half of the quota. New puts count in full.
     wait_for_quota_usage(&cluster, 50).await;
@@ -156,7 +156,7 @@ async fn an_older_store_gets_its_allowance_once() {
     // Neither new members, nor a restart, nor another leader change what is counted.
     cluster.nodes[1..]
         .iter_mut()
-        .for_each(|node| node.start_again());
+        .for_each(|node| node.start_or_restart());
     cluster.ready().await;
     wait_for_saved_allowance(&cluster, |bytes| bytes > 0).await;
     wait_for_quota_usage(&cluster, 70).await;

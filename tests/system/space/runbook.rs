@@ -145,7 +145,7 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
         assert_eq!(cluster.keys_on(node, "kept/").await.len(), kept_count);
     }
     // Panics if a node has exited unexpectedly.
-    cluster.check();
+    cluster.assert_no_unexpected_exit();
 }
 
 #[tokio::test]

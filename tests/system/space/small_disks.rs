@@ -48,7 +48,7 @@ impl SmallDisks {
             .and_then(|namespace_process| namespace_process.stdout.take());
         let need = Need {
             what: "a mount namespace",
-            cure: "run as root, or allow user namespaces",
+            how_to_get: "run as root, or allow user namespaces",
         };
         // The script prints an empty line once everything is mounted.
         let is_mounted =

@@ -4,7 +4,7 @@
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
 //!
-//! `quorate_surface::check` compares the collected fields with the checked-in listing of released
+//! `quorate_surface::check_against_listings` compares the collected fields with the checked-in listing of released
 //! and added fields, so that none disappears unnoticed.
 
 use quorate_harness::DEADLINE;
@@ -109,7 +109,7 @@ impl FieldCollector {
     }
 
     async fn run_with_input(&mut self, command: &str, arguments: &str, input: &str) -> Value {
-        let invocation = self.node.client(&format!("-w json {command} {arguments}"));
+        let invocation = self.node.command(&format!("-w json {command} {arguments}"));
         let json = invocation.input(input).json().await;
         self.entries.extend(fields::collect(command, &json));
         json
@@ -137,7 +137,7 @@ impl FieldCollector {
             ("elect", "an-election proposal"),
             ("elect --listen", "an-election"),
         ] {
-            let invocation = self.node.client(&format!("-w json {command} {arguments}"));
+            let invocation = self.node.command(&format!("-w json {command} {arguments}"));
             let (json, child) = invocation.first_json_line().await;
             self.entries.extend(fields::collect(command, &json));
             running.push(child);
@@ -192,7 +192,7 @@ impl FieldCollector {
     /// Stops the node, and runs `salvage`, which creates a backup from its data directory.
     async fn salvage(&mut self) {
         self.node.server.process.terminate(DEADLINE).await;
-        let invocation = self.node.client("salvage data --to salvaged.db -w json");
+        let invocation = self.node.command("salvage data --to salvaged.db -w json");
         self.entries
             .extend(fields::collect("salvage", &invocation.json().await));
     }
@@ -245,5 +245,5 @@ async fn command_fields_match_the_listing() {
     collector.query_unusual_endpoints().await;
     collector.salvage().await;
 
-    quorate_surface::check(Kind::CommandFields, &collector.entries).unwrap();
+    quorate_surface::check_against_listings(Kind::CommandFields, &collector.entries).unwrap();
 }

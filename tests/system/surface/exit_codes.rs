@@ -236,39 +236,40 @@ async fn exit_codes_match_the_listing() {
         let line = line
             .replace("{archive}", &archive)
             .replace("{standby}", &standby.server.address);
-        entries.insert(exit_code_entry(case, node.client(&line)).await);
+        entries.insert(exit_code_entry(case, node.command(&line)).await);
     }
     for (case, input) in TXN_CASES {
-        entries.insert(exit_code_entry(case, node.client("txn").input(input)).await);
+        entries.insert(exit_code_entry(case, node.command("txn").input(input)).await);
     }
 
     let link = node.dir().join("etcdctl");
     symlink(program::path(), &link).unwrap();
     for (case, line, input) in ETCDCTL_CASES {
         entries.insert(
-            exit_code_entry(case, node.client_with_program(&link, line).input(input)).await,
+            exit_code_entry(case, node.command_with_program(&link, line).input(input)).await,
         );
     }
 
     // The promotion fences the primary, which then rejects writes.
     entries
-        .insert(exit_code_entry("standby promote: done", standby.client("standby promote")).await);
-    entries.insert(exit_code_entry("put: on a fenced primary", node.client("put a 1")).await);
+        .insert(exit_code_entry("standby promote: done", standby.command("standby promote")).await);
+    entries.insert(exit_code_entry("put: on a fenced primary", node.command("put a 1")).await);
 
     let status = node.server.process.terminate(DEADLINE).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
 
     // Salvage recovers everything from the stopped node, but only a part once its log is deleted.
-    entries
-        .insert(exit_code_entry("salvage: whole", node.client("salvage data --to whole.db")).await);
+    entries.insert(
+        exit_code_entry("salvage: whole", node.command("salvage data --to whole.db")).await,
+    );
     fs::remove_dir_all(node.dir().join("data/wal")).unwrap();
     entries.insert(
         exit_code_entry(
             "salvage: partial",
-            node.client("salvage data --to partial.db"),
+            node.command("salvage data --to partial.db"),
         )
         .await,
     );
 
-    quorate_surface::check(Kind::ExitCodes, &entries).unwrap();
+    quorate_surface::check_against_listings(Kind::ExitCodes, &entries).unwrap();
 }

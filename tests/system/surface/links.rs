@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::symlink;
 
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind, check_against_listings};
 
 use super::program::{self, Invocation};
 
@@ -39,5 +39,5 @@ async fn symlink_behavior_matches_the_listing() {
     }
 
     // The listings in tests/surface record what each release supports.
-    check(Kind::Links, &entries).unwrap();
+    check_against_listings(Kind::Links, &entries).unwrap();
 }

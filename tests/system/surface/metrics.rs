@@ -111,7 +111,7 @@ async fn metrics_match_the_listing() {
         "snapshot save backup",
     ] {
         assert!(
-            node.client(command).output().await.status.success(),
+            node.command(command).output().await.status.success(),
             "{command}"
         );
     }
@@ -124,5 +124,5 @@ async fn metrics_match_the_listing() {
     entries.extend(wait_for_metrics(&web, &["quorate_web_http_requests_total"]).await);
     entries.extend(wait_for_metrics(&balancer, &BALANCER_METRICS).await);
     entries.extend(wait_for_metrics(&node.server, &DEAD_LEARNER_METRICS).await);
-    quorate_surface::check(Kind::Metrics, &entries).unwrap();
+    quorate_surface::check_against_listings(Kind::Metrics, &entries).unwrap();
 }

@@ -63,7 +63,7 @@ async fn collect_report_fields(
     let command_name = command.split(" '").next().unwrap();
     let command_entries = fields::wait_for_fields(command_name, required, async || {
         maybe_write().await;
-        Ok(node.client(&format!("{command} -w json")).json().await)
+        Ok(node.command(&format!("{command} -w json")).json().await)
     })
     .await;
     entries.extend(command_entries);
@@ -178,7 +178,7 @@ async fn history_fields() -> Entries {
         "put a 1 --user root:secret",
         "auth disable --user root:secret",
     ] {
-        node.client(command).assert_success().await;
+        node.command(command).assert_success().await;
     }
 
     collect_report_fields(&node, HISTORY, &[".revisions[].author.lease"], Load::Idle).await
@@ -200,5 +200,5 @@ async fn report_fields_match_the_listing() {
             .into_iter()
             .flatten(),
     );
-    quorate_surface::check(Kind::ReportFields, &entries).unwrap();
+    quorate_surface::check_against_listings(Kind::ReportFields, &entries).unwrap();
 }

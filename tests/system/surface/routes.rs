@@ -4,7 +4,7 @@
 //! the listings in tests/surface, so that nothing that a release has offered disappears.
 
 use quorate_harness::eventually;
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind, check_against_listings};
 use reqwest::{Response, StatusCode, header};
 use serde_json::Value;
 
@@ -377,6 +377,6 @@ async fn routes_and_their_fields_match_the_listing() {
         .await;
     collector.send_all(&balancer, BALANCER).await;
 
-    check(Kind::Routes, &collector.routes).unwrap();
-    check(Kind::RouteFields, &collector.fields).unwrap();
+    check_against_listings(Kind::Routes, &collector.routes).unwrap();
+    check_against_listings(Kind::RouteFields, &collector.fields).unwrap();
 }

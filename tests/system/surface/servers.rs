@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use quorate_harness::{DEADLINE, Process, eventually, free_ports};
+use quorate_harness::{DEADLINE, Process, eventually, reserve_ports};
 use reqwest::{Client, Response, redirect::Policy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -12,7 +12,7 @@ use super::program::{self, Invocation};
 
 /// An address at which nothing listens yet.
 pub(super) fn free_address() -> String {
-    format!("127.0.0.1:{}", free_ports(1))
+    format!("127.0.0.1:{}", reserve_ports(1))
 }
 
 /// The flag that gives a node an archive in its folder.
@@ -40,7 +40,7 @@ impl Server {
         let url = server.url("/readyz?exclude=standby");
         eventually(&url, || {
             // Panics if the process has exited.
-            server.process.check();
+            server.process.assert_no_unexpected_exit();
             let response = server.http.get(&url).send();
             async { require_success(response.await).map(drop) }
         })
@@ -99,12 +99,12 @@ impl Node {
     }
 
     /// Prepares `quorate ARGS` to run in this node's folder, with this node as its endpoint.
-    pub(super) fn client(&self, args: &str) -> Invocation {
-        self.client_with_program(&program::path(), args)
+    pub(super) fn command(&self, args: &str) -> Invocation {
+        self.command_with_program(&program::path(), args)
     }
 
-    /// Like [`Self::client`], but runs `program`, such as a link to the binary.
-    pub(super) fn client_with_program(&self, program: &Path, args: &str) -> Invocation {
+    /// Like [`Self::command`], but runs `program`, such as a link to the binary.
+    pub(super) fn command_with_program(&self, program: &Path, args: &str) -> Invocation {
         Invocation::new(program, self.dir(), args)
             .env("ETCDCTL_ENDPOINTS", &self.server.address)
             .env("ETCDCTL_DIAL_TIMEOUT", "60s")
@@ -121,7 +121,7 @@ impl Node {
 
     /// Raises the alarm NOSPACE. Nothing can be written afterwards.
     pub(super) async fn raise_alarm(&self) {
-        let id = self.client("member list -w json").json().await["members"][0]["ID"].to_string();
+        let id = self.command("member list -w json").json().await["members"][0]["ID"].to_string();
         let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": id});
         let post = self
             .server

@@ -1,12 +1,12 @@
 //! Detects the environment variables that do not belong to a flag, each by its effect.
 //!
 //! Each effect becomes a line in `Entries`, which is compared with the checked-in listing of what
-//! releases support. `Node::client` prepares any `quorate` command, including a server.
+//! releases support.
 
 use std::fs;
 
 use quorate_harness::{DEADLINE, eventually};
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind, check_against_listings};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::timeout;
 
@@ -48,9 +48,9 @@ const EXPORTER_SETTINGS: [&str; 8] = [
 async fn child_process_variables(node: &Node) -> Entries {
     fs::write(node.dir().join("script"), DUMP_ENVIRONMENT_SCRIPT).unwrap();
     node.put("a", "1").await;
-    let _lock = node.client("lock name -- sh script lock").start().await;
+    let _lock = node.command("lock name -- sh script lock").start().await;
     let _watch = node
-        .client("watch a --rev 1 -- sh script watch")
+        .command("watch a --rev 1 -- sh script watch")
         .start()
         .await;
 
@@ -108,7 +108,7 @@ async fn trace_endpoint_variables(node: &Node) -> Entries {
         ] {
             let url = format!("http://{unused_address}/collector");
             let variables = [(endpoint, url.as_str()), ("OTEL_SERVICE_NAME", "observed")];
-            let invocation = node.client(&format!("{server} {flags}"));
+            let invocation = node.command(&format!("{server} {flags}"));
             let invocation = variables
                 .iter()
                 .fold(invocation, |invocation, (name, value)| {
@@ -137,7 +137,7 @@ async fn trace_setting_variables(node: &Node) -> Entries {
         let name = format!("{prefix}{setting}");
         // `OTEL_TRACES_SAMPLER_ARG` is read only for a sampler that takes a ratio.
         let invocation = node
-            .client(&format!(
+            .command(&format!(
                 "web --endpoints {occupied_address} --listen {occupied_address}"
             ))
             .env(
@@ -184,7 +184,7 @@ async fn validated_variables(node: &Node) -> Entries {
         ("QUORATE_READ_MEMORY_BYTES", "node", &node_args, INVALID),
         ("SSL_CERT_FILE", "get", &tls_args, INVALID),
     ] {
-        let invocation = node.client(&format!("{command} {arguments}"));
+        let invocation = node.command(&format!("{command} {arguments}"));
         if invocation
             .env(name, INVALID)
             .stderr_contains(expected_error)
@@ -201,7 +201,7 @@ async fn supervisor_variables(node: &Node) -> Entries {
     let node_command = |data_dir: &str| {
         let client = free_address();
         let peer = free_address();
-        node.client(&format!(
+        node.command(&format!(
             "node --data-dir {data_dir} --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
         ))
     };
@@ -250,7 +250,7 @@ async fn worker_thread_variables(node: &Node) -> Entries {
             ),
         };
 
-        let invocation = node.client(&format!("{server} {flags}"));
+        let invocation = node.command(&format!("{server} {flags}"));
         let mut child = invocation
             .env("TOKIO_WORKER_THREADS", &THREADS.to_string())
             .start()
@@ -285,7 +285,7 @@ async fn other_variables_match_the_listing() {
     entries.extend(worker_thread_variables(&node).await);
 
     let log = node
-        .client("get a")
+        .command("get a")
         .env("RUST_LOG", "debug")
         .combined_output()
         .await;
@@ -293,5 +293,5 @@ async fn other_variables_match_the_listing() {
         entries.insert("RUST_LOG is read by get".to_owned());
     }
 
-    check(Kind::OtherVariables, &entries).unwrap();
+    check_against_listings(Kind::OtherVariables, &entries).unwrap();
 }

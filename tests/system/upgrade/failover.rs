@@ -12,7 +12,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use quorate_harness::fixtures::{difference, read_json_lines, unpack_for_each_build};
+use quorate_harness::fixtures::{first_difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{Launcher, eventually};
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ fn configure_standby(standby: &mut UpgradedCluster, primary: &UpgradedCluster) {
 async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
     eventually(&format!("the status {fields}"), || async {
         let status = nodes.run_on(ONLY_NODE, &["status", "-w", "json"])?;
-        match difference(&fields, &serde_json::from_str(&status).unwrap()) {
+        match first_difference(&fields, &serde_json::from_str(&status).unwrap()) {
             Some(mismatch) => Err(mismatch),
             None => Ok(()),
         }
@@ -217,7 +217,7 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         let history = ["history", "", "--prefix"];
         let nodes = restore_timeline(&url, &identity_flag, "2").await;
         assert_eq!(
-            difference(
+            first_difference(
                 &west.run_json(ONLY_NODE, &history),
                 &nodes.run_json(ONLY_NODE, &history)
             ),

@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_harness::fixtures::{difference, read_json_lines, unpack_for_each_build};
+use quorate_harness::fixtures::{first_difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
@@ -75,7 +75,7 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
         })
         .await;
         forked_member.cluster.nodes[N1]
-            .until_logged("serves no clients")
+            .wait_until_logged("serves no clients")
             .await;
 
         let responses = read_json_lines(&dir.path().join("answers.jsonl"));
@@ -100,7 +100,7 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
 
         // The node runs alone, so no leader can supply the terms.
         let mut nodes = prepare_nodes(dir.path(), &peer_urls);
-        nodes.cluster.nodes[N3].start_again();
+        nodes.cluster.nodes[N3].start_or_restart();
         eventually("the terms are stored again", || async {
             let terms = stored_terms(&data_dir);
             if terms == expected {
@@ -136,7 +136,7 @@ async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
         // The node runs alone, so no peer can tell it what it has lost.
         let mut nodes = prepare_nodes(dir.path(), &peer_urls);
         let node = &mut nodes.cluster.nodes[N3];
-        node.start_again();
+        node.start_or_restart();
 
         assert!(!node.wait_for_exit(DEADLINE).await.success());
         let log = node.log();
@@ -161,7 +161,7 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
                 line["answer"]["incomplete"].is_null()
             );
             let status = serde_json::from_slice(&output.stdout).unwrap();
-            assert_eq!(difference(&line["answer"], &status), None);
+            assert_eq!(first_difference(&line["answer"], &status), None);
         }
     }
 }

@@ -72,7 +72,7 @@ async fn exports_of_earlier_builds_are_imported() {
         let actual = nodes.run_json(N1, &["get", "", "--from-key"]);
         assert_eq!(actual["count"], expected.as_array().unwrap().len());
         assert_eq!(
-            fixtures::difference(&expected, &exportable_key_values(&actual)),
+            fixtures::first_difference(&expected, &exportable_key_values(&actual)),
             None
         );
     }

@@ -4,7 +4,7 @@
 
 use std::net::TcpListener;
 
-use quorate_harness::fixtures::{self, difference};
+use quorate_harness::fixtures::{self, first_difference};
 use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 
@@ -75,13 +75,13 @@ impl UpgradedCluster {
     /// Starts some of the nodes, and waits until they are ready.
     pub(super) async fn start(&mut self, indexes: std::ops::Range<usize>) {
         for index in indexes.clone() {
-            self.cluster.nodes[index].start_again();
+            self.cluster.nodes[index].start_or_restart();
         }
 
         for index in indexes {
             eventually("a ready node", || {
                 // Panics if the process has exited.
-                self.cluster.nodes[index].check();
+                self.cluster.nodes[index].assert_no_unexpected_exit();
                 let response = match self.run_on(index, &["get", "greeting"]) {
                     // A standby returns this error once it has applied its whole log.
                     Err(error) if self.is_standby && error.contains(STANDBY_ERROR) => Ok(()),
@@ -136,7 +136,7 @@ impl UpgradedCluster {
                 continue;
             }
 
-            let mismatch = difference(&line["answer"], &self.run_json(index, &args));
+            let mismatch = first_difference(&line["answer"], &self.run_json(index, &args));
             assert_eq!(
                 mismatch, None,
                 "{} responds differently to {args:?}",
@@ -193,7 +193,7 @@ impl UpgradedCluster {
         assert!(self.cluster.nodes[N3].terminate(DEADLINE).await.success());
         self.start(N3..N3 + 1).await;
 
-        assert_eq!(difference(&before, &read_all_keys(self)), None);
+        assert_eq!(first_difference(&before, &read_all_keys(self)), None);
         let output = self.run_on(N3, &["get", "large/2"]).unwrap();
         assert!(
             output == format!("large/2\n{large_value}\n"),

@@ -307,7 +307,7 @@ impl Cluster {
 
 /// Whether a path is on a file system in memory.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_in_memory(path: &Path) -> anyhow::Result<bool> {
+pub(crate) fn is_on_memory_file_system(path: &Path) -> anyhow::Result<bool> {
     const TMPFS_MAGIC: u64 = 0x0102_1994;
     const RAMFS_MAGIC: u64 = 0x8584_58f6;
 
@@ -318,6 +318,6 @@ pub(crate) fn is_in_memory(path: &Path) -> anyhow::Result<bool> {
 
 /// Always `false`: only Linux commonly keeps temporary files in memory.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_in_memory(_: &Path) -> anyhow::Result<bool> {
+pub(crate) fn is_on_memory_file_system(_: &Path) -> anyhow::Result<bool> {
     Ok(false)
 }

@@ -228,11 +228,11 @@ impl NodeLauncher {
         // A node gets its own disk and clock only if faults must be able to change them.
         let capabilities = self.config.capabilities;
         let disk = capabilities
-            .disks
+            .can_inject_disk_faults
             .then(|| Disk::mount(&node_dir))
             .transpose()?;
         let clock = capabilities
-            .clocks
+            .can_change_clocks
             .then(|| FakeClock::new(node_dir.with_extension("clock")))
             .transpose()?;
         let environment = clock.as_ref().map(FakeClock::environment).transpose()?;

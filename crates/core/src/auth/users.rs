@@ -67,7 +67,7 @@ pub(super) type Role = BTreeMap<PermissionRange, super::PermissionKind>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UserAccess {
     /// Whether the user has all permissions.
-    pub(crate) root: bool,
+    pub(crate) is_root: bool,
     /// The keys that the user may read.
     pub(crate) read: RangeSet,
     /// The keys that the user may write.
@@ -478,7 +478,7 @@ impl Auth {
                 .flatten()
         };
         let access = UserAccess {
-            root: user.roles.contains(ROOT),
+            is_root: user.roles.contains(ROOT),
             read: RangeSet::union(
                 permissions()
                     .filter(|(_, kind)| kind.reads())

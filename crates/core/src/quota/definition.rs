@@ -134,7 +134,7 @@ pub enum QuotaChangeError {
 }
 
 /// Whether a command would create, change, delete or grant [`QUOTA_ROLE`].
-pub fn names_quota_role(command: &AuthCommand) -> bool {
+pub fn affects_quota_role(command: &AuthCommand) -> bool {
     match command {
         AuthCommand::RoleAdd { name: role }
         | AuthCommand::RoleDelete { name: role }

@@ -12,7 +12,7 @@ mod table;
 
 pub use definition::{
     PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError,
-    names_quota_role,
+    affects_quota_role,
 };
 pub(crate) use table::QuotaTable;
 pub use table::{ExceededLimit, QuotaStatus, QuotaViolation};

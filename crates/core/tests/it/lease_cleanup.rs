@@ -51,13 +51,13 @@ impl Fixture {
     }
 
     /// Tries to revoke all leases, and returns those that remain. A lease is not revoked if it has
-    /// a key that was written after the revision `keys_until`, or with `None`, any key.
-    fn revoke_all(&mut self, keys_until: Option<i64>) -> Vec<i64> {
+    /// a key that was written after the revision `key_revision_max`, or with `None`, any key.
+    fn revoke_all(&mut self, key_revision_max: Option<i64>) -> Vec<i64> {
         let ids = self.state.leases().collect();
         let command = Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 });
         self.apply(&LogCommand::RevokeLeases {
             command,
-            keys_until,
+            key_revision_max,
         });
         self.state.leases().collect()
     }

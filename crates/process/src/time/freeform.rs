@@ -377,10 +377,10 @@ mod tests {
 
     #[test]
     fn regions_come_from_the_time_zone_database() {
-        // The test is skipped without the database; `cure` says how to get it.
+        // The test is skipped without the database; `how_to_get` says how to get it.
         let need = quorate_needs::Need {
             what: "the time zone database",
-            cure: "install the Debian package tzdata",
+            how_to_get: "install the Debian package tzdata",
         };
         // Checked without jiff, so that a build that cannot read the database fails.
         if !need.is_met(Path::new("/usr/share/zoneinfo/Europe/Berlin").exists()) {

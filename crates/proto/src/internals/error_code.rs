@@ -24,14 +24,14 @@ pub enum ErrorCode {
     DiskFull,
     PrefixQuotaExceeded,
     // Disk space cannot be freed while a backup or snapshot is being read.
-    SnapshotRead,
+    SnapshotBeingRead,
     // The cluster is a standby: a replica of another cluster.
     NotPromoted,
     EmptyKey,
     RequestTooLarge,
     TooManyOperations,
     DuplicateKey,
-    SortedStream,
+    StreamSortUnsupported,
     Compacted,
     FutureRevision,
     LeaseNotFound,
@@ -57,13 +57,13 @@ pub enum ErrorCode {
     NotUpgraded,
     FutureTime,
     TimeUnknown,
-    ChangedSinceUndone,
+    ChangedSinceRevisionToUndo,
     ChangedSincePreview,
     // An earlier attempt has applied a part of the same undo.
     PartlyUndone,
     AlreadyUndone,
     // Concurrent writes keep conflicting with an undo, revert or import.
-    KeepsChanging,
+    RepeatedWriteConflicts,
     UnknownParameter,
 }
 
@@ -134,9 +134,9 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
     (ErrorCode::NoSpace, "no_space", messages::NO_SPACE),
     (ErrorCode::DiskFull, "disk_full", messages::DISK_FULL),
     (
-        ErrorCode::SnapshotRead,
+        ErrorCode::SnapshotBeingRead,
         "snapshot_read",
-        messages::SNAPSHOT_READ,
+        messages::SNAPSHOT_BEING_READ,
     ),
     (
         ErrorCode::NotPromoted,
@@ -160,9 +160,9 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
         messages::DUPLICATE_KEY,
     ),
     (
-        ErrorCode::SortedStream,
+        ErrorCode::StreamSortUnsupported,
         "sorted_stream",
-        messages::SORTED_STREAM,
+        messages::STREAM_SORT_UNSUPPORTED,
     ),
     (ErrorCode::Compacted, "compacted", messages::COMPACTED),
     (
@@ -235,8 +235,8 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
 /// recognized only by their messages.
 const MESSAGE_ONLY_ERRORS: &[(ErrorCode, &str)] = &[
     (
-        ErrorCode::ChangedSinceUndone,
-        messages::CHANGED_SINCE_UNDONE,
+        ErrorCode::ChangedSinceRevisionToUndo,
+        messages::CHANGED_SINCE_REVISION_TO_UNDO,
     ),
     (
         ErrorCode::ChangedSincePreview,
@@ -244,7 +244,10 @@ const MESSAGE_ONLY_ERRORS: &[(ErrorCode, &str)] = &[
     ),
     (ErrorCode::PartlyUndone, messages::PARTLY_UNDONE),
     (ErrorCode::AlreadyUndone, messages::ALREADY_UNDONE),
-    (ErrorCode::KeepsChanging, messages::KEEPS_CHANGING),
+    (
+        ErrorCode::RepeatedWriteConflicts,
+        messages::REPEATED_WRITE_CONFLICTS,
+    ),
     (ErrorCode::UnknownParameter, messages::UNKNOWN_PARAMETER),
 ];
 

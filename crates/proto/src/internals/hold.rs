@@ -228,7 +228,7 @@ pub fn time_left(headers: &HeaderMap) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::retry::method_at, *};
+    use super::{super::retry::method_of_path, *};
 
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
     const WITH_USER_AGENT: (&str, &str) = ("user-agent", "grpc");
@@ -242,7 +242,7 @@ mod tests {
             .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         HoldPolicy {
             timeout,
-            ..HoldPolicy::new(method_at(path), &headers.collect())
+            ..HoldPolicy::new(method_of_path(path), &headers.collect())
         }
     }
 

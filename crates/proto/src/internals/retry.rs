@@ -61,7 +61,7 @@ pub const fn is_open_ended(method: Method) -> bool {
 
 /// The method that a path of gRPC or of the JSON gateway calls.
 #[must_use]
-pub fn method_at(path: &str) -> Option<Method> {
+pub fn method_of_path(path: &str) -> Option<Method> {
     let Some(rest) = path
         .strip_prefix("/v3/")
         .or_else(|| path.strip_prefix("/v3beta/"))

@@ -56,7 +56,7 @@ impl BlockBuilder {
     /// How new blocks are stored: as compressed frames, or in the older format as one uncompressed
     /// frame.
     pub(crate) fn layout(&self) -> Layout {
-        if self.format.is_current() {
+        if self.format.is_newest() {
             Layout::Frames
         } else {
             Layout::Plain

@@ -47,7 +47,7 @@ impl BlockDraft {
         self.frames.iter().map(|frame| frame.plain_bytes).sum()
     }
 
-    pub(crate) fn is_small(&self) -> bool {
+    pub(crate) fn is_under_half_full(&self) -> bool {
         self.stored_bytes() < STORED_BYTES_MAX / 2 && self.plain_bytes() < PLAIN_BYTES_MAX / 2
     }
 
@@ -136,7 +136,7 @@ impl BlockDraft {
     }
 
     /// The key and value for the engine. The `codec::seal` functions add the value's checksum.
-    pub(crate) fn seal(&self) -> (Bytes, Bytes) {
+    pub(crate) fn encode(&self) -> (Bytes, Bytes) {
         let key = Key::Block(self.first_revision).to_bytes();
         let value = match (self.layout, &self.frames[..]) {
             (Layout::Plain, [frame])

@@ -89,7 +89,7 @@ fn seed_block(format: StoreFormat, dictionaries: Arc<Dictionaries>, value: &[u8]
     }
 
     let draft = builder.finish().next().expect("there are records");
-    let (_key, stored_value) = draft.seal();
+    let (_key, stored_value) = draft.encode();
     stored_value.to_vec()
 }
 
@@ -108,7 +108,7 @@ fn put_record(mod_revision: i64, value: &[u8]) -> Record {
 fn test_dictionaries() -> Arc<Dictionaries> {
     let dictionaries = Dictionaries::default();
     dictionaries
-        .add(Bytes::from_static(DICTIONARY))
+        .add_in_memory(Bytes::from_static(DICTIONARY))
         .expect("a valid dictionary");
     Arc::new(dictionaries)
 }
@@ -159,7 +159,7 @@ fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictiona
         let pairs = drafts
             .iter()
             .filter(|draft| !draft.is_empty())
-            .map(BlockDraft::seal);
+            .map(BlockDraft::encode);
         let scans =
             pairs.map(|(key, value)| verify_and_scan(&Block::decode(&key, &value)?, dictionaries));
         scans

@@ -38,7 +38,7 @@ fn new_builder(is_current_format: bool) -> BlockBuilder {
 }
 
 fn encode_and_decode(draft: &BlockDraft) -> Block {
-    let (key, value) = draft.seal();
+    let (key, value) = draft.encode();
     Block::decode(&key, &value).unwrap()
 }
 

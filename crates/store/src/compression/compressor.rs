@@ -133,7 +133,7 @@ impl Compressor {
     }
 
     /// Compresses other data if that saves enough, without using or training a dictionary.
-    pub(crate) fn compress(&mut self, plain: &[u8]) -> (Coding, Bytes) {
+    pub(crate) fn compress_without_dictionary(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         let with_dictionary = false;
         self.try_compress(plain, with_dictionary)
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))

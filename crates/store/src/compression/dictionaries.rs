@@ -214,7 +214,7 @@ impl Dictionaries {
     }
 
     /// Adds the next dictionary of a snapshot, only in memory.
-    pub(crate) fn add(&self, dictionary: Bytes) -> Result<(), Damage> {
+    pub(crate) fn add_in_memory(&self, dictionary: Bytes) -> Result<(), Damage> {
         let slot = DictionarySlot::from_dictionary(dictionary)?;
         self.table.write().slots.push(slot);
         Ok(())

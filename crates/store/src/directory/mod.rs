@@ -36,14 +36,14 @@ use parking_lot::Mutex;
 
 use crate::{
     current::{
-        CurrentGeneration, FIRST_GENERATION, FORMAT, StoreFormat, UNCOMPRESSED_FORMAT,
+        CurrentGeneration, FIRST_GENERATION, NEWEST_FORMAT, StoreFormat, UNCOMPRESSED_FORMAT,
         parse_current, write_current,
     },
     engine::{
         CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT, Engine, EngineError, MemEngine, SledOptions, ValueLog,
     },
     error::OpenError,
-    load::SCHEMA,
+    load::ENGINE_SCHEMA,
     options::MaintenanceThresholds,
     sim::SimDir,
 };
@@ -135,7 +135,7 @@ impl StoreDir {
         format_if_created: u32,
     ) -> Result<StoreDir, OpenError> {
         assert!(
-            (UNCOMPRESSED_FORMAT..=FORMAT).contains(&format_if_created),
+            (UNCOMPRESSED_FORMAT..=NEWEST_FORMAT).contains(&format_if_created),
             "format {format_if_created} cannot be written"
         );
 
@@ -175,12 +175,12 @@ impl StoreDir {
         // Without `CURRENT`, the format is unknown. The newest format is assumed, which also covers
         // a store in format 3. `FIRST_GENERATION` is a placeholder, which recovery replaces with
         // the generation that it finds.
-        let (format, current) = current_file.unwrap_or((FORMAT, FIRST_GENERATION));
+        let (format, current) = current_file.unwrap_or((NEWEST_FORMAT, FIRST_GENERATION));
         Ok(StoreDir::Disk(DiskDir {
             dir: dir.to_owned(),
             sled_options,
             current: Mutex::new(current),
-            format: StoreFormat::new(format == FORMAT),
+            format: StoreFormat::new(format == NEWEST_FORMAT),
             format_at_open: current_file.map(|(format, _)| format),
             _lock: lock,
         }))
@@ -222,11 +222,11 @@ impl StoreDir {
         };
 
         let current = disk.current.lock();
-        if !disk.format.is_current() {
+        if !disk.format.is_newest() {
             record_if_failed(
                 &disk.dir,
                 "write CURRENT in",
-                write_current(&disk.dir, FORMAT, *current),
+                write_current(&disk.dir, NEWEST_FORMAT, *current),
             )?;
             disk.format.upgrade();
         }
@@ -237,7 +237,7 @@ impl StoreDir {
     pub(crate) fn is_verification_required(&self) -> bool {
         match self {
             StoreDir::Memory => false,
-            StoreDir::Simulated(dir) => dir.is_distrusted(),
+            StoreDir::Simulated(dir) => dir.is_verification_required(),
             StoreDir::Disk(disk) => {
                 let marker = disk.dir.join(VERIFY_MARKER);
                 // If the marker cannot be examined, verifying is the safe choice.
@@ -250,7 +250,7 @@ impl StoreDir {
     pub(crate) fn set_verification_required(&self, is_required: bool) -> io::Result<()> {
         match self {
             StoreDir::Memory => {}
-            StoreDir::Simulated(dir) => dir.set_distrusted(is_required),
+            StoreDir::Simulated(dir) => dir.set_verification_required(is_required),
             StoreDir::Disk(disk) => {
                 if is_required {
                     File::create(disk.dir.join(VERIFY_MARKER))?;
@@ -414,7 +414,7 @@ impl DiskDir {
         let opened = ValueLog::open_verified(
             &self.generation_dir(number),
             &self.sled_options,
-            SCHEMA,
+            ENGINE_SCHEMA,
             verify,
         )?;
         record_if_failed(

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
     use crate::{
         SledOptions,
-        current::{FORMAT, encode_current},
+        current::{NEWEST_FORMAT, encode_current},
         directory::StoreDir,
     };
 
@@ -215,7 +215,7 @@ mod tests {
         fs::create_dir_all(dir.join("generation-5/values")).expect("makes a directory");
         fs::write(dir.join("generation-5/values/00000001.values"), "half").expect("writes");
 
-        let store_dir = StoreDir::open(dir, options.clone(), FORMAT).expect("opens");
+        let store_dir = StoreDir::open(dir, options.clone(), NEWEST_FORMAT).expect("opens");
         let rejected = store_dir.open_live::<()>(&|_| Err(EngineError::Corrupt("wrong".into())));
         assert!(rejected.is_err() && dir.join("generation-4/db").exists());
 
@@ -231,7 +231,7 @@ mod tests {
         assert!(!dir.join("generation-4").exists());
 
         drop((engine, generation, store_dir));
-        let store_dir = StoreDir::open(dir, options, FORMAT).expect("opens again");
+        let store_dir = StoreDir::open(dir, options, NEWEST_FORMAT).expect("opens again");
         assert_eq!(
             read_pairs(&*store_dir.open_live(&|_| Ok(())).expect("opens").0),
             expected

@@ -30,7 +30,7 @@
 //! | `unloaded` | a store whose key index cannot be built at startup |
 //!
 //! `store.live()` is the store's current data: its engine, key index and caches. The *scrub* is a
-//! background scan that verifies checksums. `was_distrusted` tells whether an earlier run has asked
+//! background scan that verifies checksums. `was_verification_requested` tells whether an earlier run has asked
 //! for a full verification at this start.
 
 mod blocks;
@@ -43,7 +43,9 @@ use bytes::Bytes;
 use kv_core::{Command, Revision};
 
 pub(crate) use self::unloaded::open;
-pub use self::unloaded::{LoadOutcome, load, load_error, preserve_replaced_files, was_distrusted};
+pub use self::unloaded::{
+    LoadOutcome, load, load_error, preserve_replaced_files, was_verification_requested,
+};
 use crate::{
     Store, StoreFault,
     compression::Dictionaries,

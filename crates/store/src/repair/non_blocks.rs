@@ -66,7 +66,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             live.run_job(move |edit| dictionaries.repair(edit.engine, edit.batch))
         }
         // The saved key index, and the list of revisions that were removed since it was saved.
-        Ok(Key::IndexPart { .. } | Key::Dropped(_)) if store.format_is_current() => {
+        Ok(Key::IndexPart { .. } | Key::SweptRevisions(_)) if store.format_is_current() => {
             save_index_durably(live, &mut live.maintenance.lock())
         }
         Ok(Key::Metadata(_)) => {

@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     Drive, Options, Scrub, SweepStep,
     codec::{self, Key},
-    current::FORMAT,
+    current::NEWEST_FORMAT,
     internals,
     sim::SimDir,
 };
@@ -68,7 +68,7 @@ fn delete(number: usize) -> Command {
 
 impl TestMember {
     fn open(dir: SimDir) -> TestMember {
-        let store = internals::open_simulated(&dir, options(), FORMAT).unwrap();
+        let store = internals::open_simulated(&dir, options(), NEWEST_FORMAT).unwrap();
         TestMember { dir, store }
     }
 

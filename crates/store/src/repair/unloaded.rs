@@ -51,9 +51,9 @@ pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<
         opened => opened?,
     };
 
-    live.was_distrusted = store_dir.is_verification_required();
+    live.was_verification_requested = store_dir.is_verification_required();
     let store = Store::new(store_dir, options, live, stats);
-    if was_distrusted(&store) {
+    if was_verification_requested(&store) {
         verify_all_values(&store).map_err(|fault| OpenError::Io {
             dir: dir.to_owned(),
             reason: fault.to_string(),
@@ -81,8 +81,8 @@ pub fn load_error(store: &Store) -> Option<String> {
 }
 
 /// Whether [`Store::distrust`] was called before this open.
-pub fn was_distrusted(store: &Store) -> bool {
-    store.live().was_distrusted
+pub fn was_verification_requested(store: &Store) -> bool {
+    store.live().was_verification_requested
 }
 
 /// The result of [`load()`].

@@ -4,7 +4,7 @@
 //! checksums, a start may give other keys, but never other revisions.
 //!
 //! The saved index is a stored copy of the key index. `LoadMode::Quick` starts from it, while
-//! `LoadMode::Full` reads all blocks of records. `Key::Dropped` lists the revisions that were swept
+//! `LoadMode::Full` reads all blocks of records. `Key::SweptRevisions` lists the revisions that were swept
 //! (removed after a compaction) since it was saved.
 
 use std::{ops::Bound, sync::LazyLock};
@@ -96,7 +96,7 @@ pub fn saved_index_seeds() -> Vec<Vec<u8>> {
         vec![encode_part(Coding::Zstd, &keys, &compressed)],
     ];
 
-    let (_, swept_value) = find_sample_pair(|key| matches!(key, Key::Dropped(_)));
+    let (_, swept_value) = find_sample_pair(|key| matches!(key, Key::SweptRevisions(_)));
     let swept_payload = &swept_value[ENVELOPE_BYTES..];
     let seeds =
         encodings.map(|parts| join_payloads([swept_payload.to_vec()].into_iter().chain(parts)));
@@ -194,7 +194,7 @@ fn engine_from_input(input: &[u8], checksums: Checksums) -> MemEngine {
     }
     batch.put(Key::Meta.to_bytes(), meta.encode());
 
-    let swept_pair = find_sample_pair(|key| matches!(key, Key::Dropped(_))).clone();
+    let swept_pair = find_sample_pair(|key| matches!(key, Key::SweptRevisions(_))).clone();
     let (_, original_part) = find_sample_pair(|key| matches!(key, Key::IndexPart { .. }));
     let parts = (0..).map(|part| {
         (
@@ -262,7 +262,7 @@ fn build_sample() -> SampleStore {
 
     put("/pods/ab", LEASE_ID);
     put("new", NO_LEASE);
-    // This discards the first two puts of `/pods/a`, so the sweep writes a `Key::Dropped`.
+    // This discards the first two puts of `/pods/a`, so the sweep writes a `Key::SweptRevisions`.
     apply(Command::Compact(Compact { revision: 5 }));
     while store.sweep_step().expect(INFALLIBLE_IN_MEMORY) == SweepStep::Removed {}
     store.sync().expect(INFALLIBLE_IN_MEMORY);

@@ -8,7 +8,7 @@
 //! ```text
 //! Key::IndexPart
 //!     compression varint, uncompressed length varint, keys from `State::save_keys`
-//! Key::Dropped
+//! Key::SweptRevisions
 //!     { main varint, sub varint }*    the revisions that one batch of a sweep removed,
 //!                                     each relative to the one before
 //! Key::Meta

@@ -3,7 +3,7 @@
 //! The saved index is a copy of the in-memory key index, from which a `Restorer` rebuilds the state
 //! without reading all records. A *sweep* removes compacted records from the engine, the ordered
 //! key-value storage beneath the store. The revisions swept since the save are listed under
-//! `Key::Dropped`. A *tally* is a count and a sum over stored items, which reveals missing or extra
+//! `Key::SweptRevisions`. A *tally* is a count and a sum over stored items, which reveals missing or extra
 //! ones.
 
 use std::{collections::HashMap, ops::Bound};
@@ -71,12 +71,12 @@ struct SweptRevisions {
 impl SweptRevisions {
     fn read(engine: &dyn Engine) -> Result<SweptRevisions, StoreFault> {
         let mut swept = SweptRevisions::default();
-        let from = Key::Dropped(Revision::default()).to_bytes();
+        let from = Key::SweptRevisions(Revision::default()).to_bytes();
         // The next kind of key in the engine's order.
         let to = Key::FIRST_AUTHORS.to_bytes();
         for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
             let (key, value) = pair?;
-            let Key::Dropped(mut revision) = Key::from_bytes(&key)? else {
+            let Key::SweptRevisions(mut revision) = Key::from_bytes(&key)? else {
                 return Err(Damage("an invalid key of swept revisions").into());
             };
 

@@ -1,7 +1,7 @@
 //! Tests of the saved index: a copy of the key index in the engine, which lets a store open without
 //! reading every block of records.
 //!
-//! A sweep removes compacted records, and `Key::Dropped` lists those swept since the index was
+//! A sweep removes compacted records, and `Key::SweptRevisions` lists those swept since the index was
 //! saved. With `Drive::Caller`, there is no background writer: `Store::drive` writes one batch of
 //! applied entries to the engine.
 
@@ -238,7 +238,7 @@ fn saving_the_index_deletes_earlier_copies() {
 
     let index_keys = || {
         engine_keys(&dir, |key| {
-            matches!(key, Key::IndexPart { .. } | Key::Dropped(_))
+            matches!(key, Key::IndexPart { .. } | Key::SweptRevisions(_))
         })
     };
     assert!(index_keys().len() > 2);
@@ -323,7 +323,7 @@ fn damaged_store(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
 fn a_damaged_saved_index_is_discarded() {
     let kinds: [fn(Key<'_>) -> bool; 2] = [
         |key| matches!(key, Key::IndexPart { .. }),
-        |key| matches!(key, Key::Dropped(_)),
+        |key| matches!(key, Key::SweptRevisions(_)),
     ];
     for is_kind in kinds {
         for is_missing in [false, true] {

@@ -68,7 +68,7 @@ pub(crate) fn put_part(
     meta: &MetaRecord,
     batch: &mut Batch,
 ) {
-    let (coding, compressed) = compressor.compress(keys);
+    let (coding, compressed) = compressor.compress_without_dictionary(keys);
     let mut payload = Vec::with_capacity(compressed.len() + 8);
     put_varint(&mut payload, coding.to_number());
     put_varint(&mut payload, keys.len() as u64);
@@ -154,7 +154,7 @@ pub(crate) fn record_swept_revisions(
         for pair in swept.windows(2) {
             put_revision(pair[0], pair[1], &mut payload);
         }
-        let key = Key::Dropped(first).to_bytes();
+        let key = Key::SweptRevisions(first).to_bytes();
         batch.put(key.clone(), codec::seal(&key, &payload));
     }
     swept.len()

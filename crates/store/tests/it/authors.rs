@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use kv_core::{Author, Authorship, Caller, Command, Compact, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
-use crate::common::{options, sweep, transfer_view};
+use crate::common::{install_snapshot_view, options, sweep};
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -96,7 +96,7 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     // although the store has been written to since.
     let copy = Store::in_memory(options()).expect("opens");
     let chunk_bytes = 1_000;
-    transfer_view(SnapshotEncoding::Packed, &view, &copy, chunk_bytes);
+    install_snapshot_view(SnapshotEncoding::Packed, &view, &copy, chunk_bytes);
     assert_eq!(all_authors(&copy), expected_authors(600..=1_200));
 
     // The sweep keeps the authors from the compaction on, so both stores end with the same ones.
@@ -112,7 +112,7 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     let previous_release_store = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
     let chunk_bytes = 10_000;
-    transfer_view(
+    install_snapshot_view(
         SnapshotEncoding::Plain,
         &view,
         &previous_release_store,

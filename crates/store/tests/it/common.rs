@@ -292,11 +292,11 @@ pub(crate) fn metadata(store: &Store) -> Vec<MetadataEntry> {
 /// values stay compressed, as nodes of this release do.
 pub(crate) fn transfer_snapshot(source: &Store, target: &Store, chunk_bytes: usize) {
     let view = source.snapshot().expect("a view");
-    transfer_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);
+    install_snapshot_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);
 }
 
 /// Installs an open snapshot in a store, and returns the total size of its chunks.
-pub(crate) fn transfer_view(
+pub(crate) fn install_snapshot_view(
     encoding: SnapshotEncoding,
     view: &SnapshotView,
     target: &Store,

@@ -9,8 +9,8 @@ use kv_core::{Command, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
 use crate::common::{
-    CURRENT_REVISION, NO_RAFT_STATE, all_keys, apply_generated_log, sweep, transfer_snapshot,
-    transfer_view,
+    CURRENT_REVISION, NO_RAFT_STATE, all_keys, apply_generated_log, install_snapshot_view, sweep,
+    transfer_snapshot,
 };
 
 const ENTRIES: u64 = 1_000;
@@ -164,7 +164,8 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
 
     let reference = Store::in_memory(options()).expect("opens");
     let view = source.snapshot().expect("a view");
-    let plain_bytes = transfer_view(SnapshotEncoding::Plain, &view, &reference, CHUNK_BYTES);
+    let plain_bytes =
+        install_snapshot_view(SnapshotEncoding::Plain, &view, &reference, CHUNK_BYTES);
     let stored_bytes = used_bytes(&source);
     assert!(compresses_new_objects(&source));
 
@@ -173,7 +174,8 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     let format_4 = Store::open(format_4_dir.path(), options()).expect("opens");
     let format_3 = empty_store_of_format_3(format_3_dir.path());
     for target in [&format_4, &format_3] {
-        let packed_bytes = transfer_view(SnapshotEncoding::Packed, &view, target, CHUNK_BYTES);
+        let packed_bytes =
+            install_snapshot_view(SnapshotEncoding::Packed, &view, target, CHUNK_BYTES);
         assert!(
             packed_bytes < plain_bytes / 2
                 && (packed_bytes as u64) < stored_bytes + stored_bytes / 10,

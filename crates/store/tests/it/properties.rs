@@ -10,8 +10,8 @@ use kv_store::{ReadError, SnapshotEncoding, SnapshotProgress, Store};
 use proptest::{prelude::*, sample::Index};
 
 use crate::common::{
-    CURRENT_REVISION, NO_RAFT_STATE, all_keys, command, metadata, options, range, sweep,
-    transfer_view,
+    CURRENT_REVISION, NO_RAFT_STATE, all_keys, command, install_snapshot_view, metadata, options,
+    range, sweep,
 };
 
 /// The progress of a receiver that has no chunks yet.
@@ -120,7 +120,7 @@ proptest! {
                 }
                 Step::Snapshot(encoding) => {
                     let copy = Store::in_memory(options()).expect("opens");
-                    transfer_view(encoding, &disk.snapshot().expect("a view"), &copy, chunk_bytes);
+                    install_snapshot_view(encoding, &disk.snapshot().expect("a view"), &copy, chunk_bytes);
                     // Before the first entry, the applied points differ: the source has none, and
                     // the copy has index 0.
                     if index > 0 {

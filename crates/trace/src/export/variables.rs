@@ -2,13 +2,13 @@
 //! missing, and so does an invalid one, with a warning.
 //!
 //! The SDK can read most of them itself, but takes stray quotes and line ends literally, and
-//! silently ignores invalid values. Here, `clean` strips those quotes and line ends.
+//! silently ignores invalid values. Here, `trim_and_unquote` strips those quotes and line ends.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
-use kv_input::clean;
+use kv_input::trim_and_unquote;
 use percent_encoding::percent_decode_str;
 
 /// Returns the value of a variable.
@@ -30,7 +30,7 @@ impl<'a> EnvReader<'a> {
 
     pub(super) fn read_text(&self, name: &str) -> Option<String> {
         let raw = (self.lookup)(name)?;
-        Some(clean(&raw.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
+        Some(trim_and_unquote(&raw.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
     }
 
     /// The name of the variable to read for an option of the exporter: the one for traces if it is
@@ -118,11 +118,15 @@ impl<'a> EnvReader<'a> {
 /// Splits `key=value`, and percent-decodes both parts. The key must not be empty.
 fn decode_pair(entry: &str) -> Option<(Cow<'_, str>, Cow<'_, str>)> {
     let (key, value) = entry.split_once('=')?;
-    let key = percent_decode_str(clean(key)).decode_utf8().ok()?;
+    let key = percent_decode_str(trim_and_unquote(key))
+        .decode_utf8()
+        .ok()?;
     if key.is_empty() {
         return None;
     }
 
-    let value = percent_decode_str(clean(value)).decode_utf8().ok()?;
+    let value = percent_decode_str(trim_and_unquote(value))
+        .decode_utf8()
+        .ok()?;
     Some((key, value))
 }

@@ -11,7 +11,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::OpenError;
 use crate::format::{
     FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, PAGE_BYTES, RECORD_HEADER_BYTES,
-    SegmentHeader, encoded_bytes, segment_checksum_seed,
+    SegmentHeader, encoded_record_bytes, segment_checksum_seed,
 };
 use crate::names::file_name;
 use crate::options::MAX_SEGMENT_BYTES;
@@ -205,7 +205,7 @@ impl Inventory {
                 let skipped_bytes = self.intact_end_in(number).map(|end| offset - end);
                 self.skip_to(record.sequence, skipped_bytes);
                 self.log.apply_record(number, offset, &record);
-                offset += encoded_bytes(record.payload.len() as u32);
+                offset += encoded_record_bytes(record.payload.len() as u32);
                 self.intact_end = Some((number, offset));
             } else if let Some(corrected_byte) = correct_record(rest, seed, offset) {
                 self.record_correction(number, bytes, offset as usize + corrected_byte);

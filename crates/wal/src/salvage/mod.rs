@@ -16,7 +16,7 @@ use crate::correction::{correct_header, correct_record};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, decode_position, encoded_bytes,
+    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, decode_position, encoded_record_bytes,
     is_checksum_valid, segment_checksum_seed,
 };
 use crate::names::{file_name, parse_segment_number};
@@ -181,7 +181,7 @@ impl SalvagedLog {
             segment, offset, ..
         } = location;
         let checksum_seed = segment_checksum_seed(self.inventory.log_id, segment);
-        let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
+        let size = encoded_record_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
 
         let mut bytes =
             self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;

@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use crate::correction::SHORT_RECORD_BYTES;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, LogState, MAX_STATE_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, RecordKind,
-    decode_position,
+    ENTRY_PREFIX_BYTES, INDEX_OR_SEQUENCE_MAX, LogState, MAX_STATE_BYTES, RECORD_HEADER_BYTES,
+    RecordKind, decode_position,
 };
 use crate::scan::ScannedRecord;
 use crate::types::{Location, Position};
@@ -60,7 +60,10 @@ impl PartialLog {
     /// Continues at the record with this number. `skipped_bytes` is the size of the gap since the
     /// last intact record, or `None` if it is unknown. Returns whether records are lost.
     pub(super) fn skip_to(&mut self, sequence: u64, skipped_bytes: Option<u32>) -> bool {
-        let expected = std::mem::replace(&mut self.state.next_sequence, sequence.min(NUMBER_MAX));
+        let expected = std::mem::replace(
+            &mut self.state.next_sequence,
+            sequence.min(INDEX_OR_SEQUENCE_MAX),
+        );
         let lost_count = self.state.next_sequence.saturating_sub(expected);
         // Sequence numbers never decrease, and bytes are skipped exactly if records are lost.
         let gap_contradicts_count =

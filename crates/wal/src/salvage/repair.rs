@@ -15,7 +15,7 @@ use super::partial_log::{VoteUncertainty, index_after};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{
     ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, LogState, PAGE_BYTES, RecordKind, RecordPlacement,
-    SEGMENT_MAX, SegmentHeader, encode_position, encode_record, encoded_bytes,
+    SEGMENT_NUMBER_MAX, SegmentHeader, encode_position, encode_record, encoded_record_bytes,
     segment_checksum_seed,
 };
 use crate::names::{SPARE_NAMES, file_name};
@@ -88,7 +88,9 @@ impl SalvagedLog {
         let entry_bytes: u64 = self
             .entry_locations(index_after(purged))
             .map(|(_, location)| {
-                u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes))
+                u64::from(encoded_record_bytes(
+                    ENTRY_PREFIX_BYTES + location.payload_bytes,
+                ))
             })
             .sum();
         // The segment is no larger than necessary, because the disk may be nearly full until the
@@ -96,7 +98,7 @@ impl SalvagedLog {
         let segment_bytes = entry_bytes.next_multiple_of(PAGE_BYTES.into())
             + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
         let newest = self.segments[self.segments.len() - 1];
-        if segment_bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
+        if segment_bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_NUMBER_MAX {
             return Err(RewriteError::SegmentLimit);
         }
 

@@ -450,7 +450,7 @@ async fn the_steps_of_the_readme_work() {
         .output();
     let need = quorate_needs::Need {
         what: "network namespaces, ip, curl and jq",
-        cure: "install the Debian packages iproute2, curl and jq, and run as root or allow user namespaces",
+        how_to_get: "install the Debian packages iproute2, curl and jq, and run as root or allow user namespaces",
     };
     if !need.is_met(probe_output.is_ok_and(|output| output.status.success())) {
         return;

@@ -200,7 +200,7 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_can_borrow_books() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -176,7 +176,7 @@ pub(crate) fn validate_items(items: &[Wish]) -> Result<(), Problem> {
 
 impl Order {
     /// The names of the products, separated by commas.
-    pub(crate) fn names(&self) -> String {
+    pub(crate) fn product_names(&self) -> String {
         let names: Vec<&str> = self.products.iter().map(|line| &*line.name).collect();
         names.join(", ")
     }

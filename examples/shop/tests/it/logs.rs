@@ -66,10 +66,10 @@ fn strip_instance_numbers(output: &str) -> BTreeSet<String> {
 
 async fn check_readme_example(shop: &Shop) {
     let is_installed = |program| Command::new(program).arg("--version").output().is_ok();
-    // The check is skipped without these programs; `cure` says how to get them.
+    // The check is skipped without these programs; `how_to_get` says how to get them.
     let need = Need {
         what: "curl and jq",
-        cure: "install the Debian packages curl and jq",
+        how_to_get: "install the Debian packages curl and jq",
     };
     if !need.is_met(is_installed("curl") && is_installed("jq")) {
         return;

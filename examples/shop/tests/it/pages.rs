@@ -30,7 +30,7 @@ const RECORD_SUBMISSION_TIME: &str =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_can_buy() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -112,7 +112,7 @@ async fn people_can_buy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forms_keep_input_and_scroll_position() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 

@@ -60,7 +60,9 @@ impl Session {
                         conflict_policy: conflict_policy @ ConflictPolicy::Reject,
                         ..
                     },
-                ) if can_prompt && failure.error_code() == Some(ErrorCode::ChangedSinceUndone) => {
+                ) if can_prompt
+                    && failure.error_code() == Some(ErrorCode::ChangedSinceRevisionToUndo) =>
+                {
                     let reason = failure.message.trim_start_matches("rejected: ");
                     errln!(
                         "note: {reason}. This preview keeps such changes, like --keep-later; --force would overwrite them"

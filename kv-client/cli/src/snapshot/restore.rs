@@ -579,7 +579,7 @@ mod tests {
         let data = dir.path().join("n2");
         let damaged = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(damaged.message.contains("it is damaged"), "{damaged:?}");
-        assert!(PendingRestore::is_marked(&data).unwrap());
+        assert!(PendingRestore::is_unfinished(&data).unwrap());
     }
 
     #[test]
@@ -594,7 +594,7 @@ mod tests {
 
         run_sync(&restore_args(&dir.path().join("missing"), &data)).unwrap_err();
         assert!(
-            PendingRestore::is_marked(&data).unwrap(),
+            PendingRestore::is_unfinished(&data).unwrap(),
             "a rejected backup leaves an earlier mark"
         );
 
@@ -603,7 +603,9 @@ mod tests {
         fs::write(data.join("identity.json"), "{}").unwrap();
         let error = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(error.message.contains("is not empty"), "{error:?}");
-        assert!(data.join("identity.json").exists() && !PendingRestore::is_marked(&data).unwrap());
+        assert!(
+            data.join("identity.json").exists() && !PendingRestore::is_unfinished(&data).unwrap()
+        );
     }
 
     #[test]
@@ -621,7 +623,7 @@ mod tests {
 
         restore.must_exist = true;
         run_sync(&restore).unwrap_err();
-        assert!(PendingRestore::is_marked(&data).unwrap());
+        assert!(PendingRestore::is_unfinished(&data).unwrap());
     }
 
     #[test]

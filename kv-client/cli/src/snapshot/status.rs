@@ -165,10 +165,10 @@ pub(super) fn print_status(global: &Global, checked: &CheckedBackup) -> CommandR
         }
         WriteOut::Fields => {
             let fields = Fields::default()
-                .plain("Hash", hash_json)
-                .plain("Revision", revision)
-                .plain("Keys", keys)
-                .plain("Size", bytes);
+                .unquoted("Hash", hash_json)
+                .unquoted("Revision", revision)
+                .unquoted("Keys", keys)
+                .unquoted("Size", bytes);
             print(fields.render(crate::text::Notation::Text))?;
         }
         WriteOut::Simple | WriteOut::Protobuf => {

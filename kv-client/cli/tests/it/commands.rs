@@ -7,7 +7,7 @@ use quorate_oracle::Etcd;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::process::{kv_client, run_to_completion};
+use crate::process::{kv_client_command, run_to_completion};
 
 const EXIT_ERROR: i32 = 1;
 const EXIT_USAGE: i32 = 2;
@@ -15,7 +15,7 @@ const EXIT_NOT_FOUND: i32 = 3;
 
 /// Our command, with etcd as its only endpoint.
 pub(crate) fn client_command(etcd: &Etcd, args: &[&str]) -> Command {
-    kv_client(&etcd.address, args)
+    kv_client_command(&etcd.address, args)
 }
 
 /// Runs our command to the end, with this standard input.

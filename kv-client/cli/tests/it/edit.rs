@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::process::{kv_client, run_to_completion};
+use crate::process::{kv_client_command, run_to_completion};
 use crate::support::{ScriptStep, ScriptedServer};
 
 const EXIT_OUTCOME_UNKNOWN: i32 = 7;
@@ -13,7 +13,7 @@ async fn an_unknown_outcome_keeps_the_file() {
     let server = ScriptedServer::start([ScriptStep::Respond, ScriptStep::Disconnect]).await;
     let dir = tempfile::tempdir().unwrap();
     let args = ["edit", "k", "--dial-timeout=60s", "--command-timeout=60s"];
-    let mut edit = kv_client(&server.endpoint(), &args);
+    let mut edit = kv_client_command(&server.endpoint(), &args);
     // The path of the file is appended to this command, which overwrites it with "mine".
     edit.env("EDITOR", "echo mine >").env("TMPDIR", dir.path());
 

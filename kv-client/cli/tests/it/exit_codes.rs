@@ -8,7 +8,7 @@ use std::process::Output;
 use futures::future::join_all;
 use tonic::Code;
 
-use crate::process::{kv_client, run_to_completion};
+use crate::process::{kv_client_command, run_to_completion};
 use crate::support::{
     ScriptStep, ScriptedServer, refusing_endpoint, start_http_server, start_web_server,
 };
@@ -16,7 +16,7 @@ use crate::support::{
 /// Runs the command against an endpoint, with this standard input. The timeouts only end a test
 /// that hangs.
 async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
-    let mut command = kv_client(endpoint, args);
+    let mut command = kv_client_command(endpoint, args);
     command
         .env("ETCDCTL_DIAL_TIMEOUT", "30s")
         .env("ETCDCTL_COMMAND_TIMEOUT", "60s");
@@ -152,7 +152,7 @@ async fn usage_errors_exit_with_2_and_send_nothing() {
 #[tokio::test]
 async fn empty_variables_are_ignored() {
     let server = ScriptedServer::start([]).await;
-    let mut command = kv_client("", &["put", "k", "v", "--endpoints", &server.endpoint()]);
+    let mut command = kv_client_command("", &["put", "k", "v", "--endpoints", &server.endpoint()]);
     for name in [
         "DIAL_TIMEOUT",
         "COMMAND_TIMEOUT",

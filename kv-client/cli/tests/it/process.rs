@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Builds a `kv-client` command for an endpoint. It inherits no environment variable except PATH.
-pub(crate) fn kv_client(endpoint: &str, args: &[&str]) -> Command {
+pub(crate) fn kv_client_command(endpoint: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-client"));
     command
         .args(args)

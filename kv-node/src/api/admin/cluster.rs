@@ -87,7 +87,7 @@ pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
 
 /// Callers that may list the members may also see the cluster.
 async fn authorize_viewer(session: Session) -> Result<Session, Response> {
-    match session.authorize_status_access(VIEW_ACTION).await {
+    match session.authorize_diagnosis_access(VIEW_ACTION).await {
         Ok(()) => Ok(session),
         Err(rejection) => Err(Problem::from(rejection).into_response()),
     }
@@ -377,7 +377,7 @@ impl HandlerState {
         // The future is boxed because it is large.
         let (put_result, forwarded_at) = track_forwarding(Box::pin(session.propose(put))).await;
         let put_result = match put_result {
-            Err(error) if error.row().executed == Executed::No => return Err(error),
+            Err(error) if error.info().executed == Executed::No => return Err(error),
             // After any other error, the key may have been written, so it must be deleted.
             put_result => put_result,
         };

@@ -83,8 +83,8 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
 
     let idle_ids = select_idle(session, ids, &request).await?;
     let preview_revision = request.previewed;
-    let keys_until = request.with_keys.then_some(preview_revision);
-    Ok(Box::pin(revoke(session, idle_ids, keys_until)).await?)
+    let key_revision_max = request.with_keys.then_some(preview_revision);
+    Ok(Box::pin(revoke(session, idle_ids, key_revision_max)).await?)
 }
 
 async fn preview(session: &Session, request: &PruneRequest) -> Result<PruneReport, ApiError> {
@@ -169,11 +169,11 @@ async fn select_idle(
 }
 
 /// Revokes leases in one log entry. A lease is spared if one of its keys was written after the
-/// revision `keys_until`. With `None`, any key spares it.
+/// revision `key_revision_max`. With `None`, any key spares it.
 async fn revoke(
     session: &Session,
     ids: Vec<i64>,
-    keys_until: Option<i64>,
+    key_revision_max: Option<i64>,
 ) -> Result<PruneReport, ApiError> {
     let node = session.node();
     let detail = format!("up to {} leases", ids.len());
@@ -193,7 +193,7 @@ async fn revoke(
     let pending_audit = session.audit_context().begin_write(Some(purpose), &command);
     let revocation = LogCommand::RevokeLeases {
         command: command.clone(),
-        keys_until,
+        key_revision_max,
     };
     let proposer = &node.inner.proposer;
     let result = session

@@ -199,7 +199,7 @@ async fn unhealthy_reason(
             .await
     };
     let error = read.await.err()?;
-    Some(format!("RANGE ERROR:{}", error.row().message))
+    Some(format!("RANGE ERROR:{}", error.info().message))
 }
 
 /// Whether the process works.
@@ -288,7 +288,7 @@ async fn check_serializable_read(api: &Api) -> Check {
         .await;
     Check {
         name: "serializable_read",
-        failure: read.err().map(|error| error.row().message.to_string()),
+        failure: read.err().map(|error| error.info().message.to_string()),
     }
 }
 

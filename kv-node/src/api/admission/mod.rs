@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Uri};
 use kv_proto::internals::{
     hold::{Client, HoldPolicy},
-    retry::method_at,
+    retry::method_of_path,
 };
 use kv_serve::internals::{GateAction, GatePolicy, StartupGate};
 use tokio::{
@@ -103,21 +103,21 @@ impl GatePolicy for StartupGatePolicy {
     }
 }
 
-/// `Answer` is for calls that need not wait, `Pass` for those that the client retries after an
-/// error, and `SendAwayAfter` makes the client try another member.
+/// `Answer` is for calls that need not wait, `PassThrough` for those that the client retries after an
+/// error, and `RejectAfter` makes the client try another member.
 fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
     let requirement = Requirement::for_request(path, headers);
-    let policy = HoldPolicy::new(method_at(path), headers);
+    let policy = HoldPolicy::new(method_of_path(path), headers);
     let is_answerable = requirement == Requirement::RunningNode
         || node.is_some_and(|node| requirement.is_met_by(node));
 
     if is_answerable || !policy.is_grpc || !policy.is_held() {
         GateAction::Answer
     } else if policy.is_retried_by_caller() {
-        GateAction::Pass
+        GateAction::PassThrough
     } else {
         // Wait for at most a quarter of the call's time, to leave the rest for another member.
-        GateAction::SendAwayAfter(
+        GateAction::RejectAfter(
             policy
                 .timeout
                 .map_or(START_WAIT, |time_left| START_WAIT.min(time_left / 4)),
@@ -189,7 +189,7 @@ impl StartupAdmission {
         }
 
         let requirement = Requirement::for_request(request.uri().path(), request.headers());
-        let policy = HoldPolicy::new(method_at(request.uri().path()), request.headers());
+        let policy = HoldPolicy::new(method_of_path(request.uri().path()), request.headers());
         let service = if policy.is_held() {
             self.hold_request(policy, requirement).await
         } else {
@@ -341,27 +341,23 @@ mod tests {
 
     #[test]
     fn gate_sends_away_calls_that_their_client_would_not_retry() {
-        use GateAction::{Answer, Pass, SendAwayAfter};
+        use GateAction::{Answer, PassThrough, RejectAfter};
 
         let short_timeout = [GRPC, USER_AGENT, ("grpc-timeout", "2S")];
         for (method, headers, expected) in [
             (
                 Method::RangeStream,
                 &[GRPC, ETCD_GO_CLIENT][..],
-                SendAwayAfter(START_WAIT),
+                RejectAfter(START_WAIT),
             ),
-            (Method::Put, &[GRPC, ETCD_GO_CLIENT], Pass),
+            (Method::Put, &[GRPC, ETCD_GO_CLIENT], PassThrough),
             (Method::Put, &[GRPC], Answer),
-            (Method::Put, &[GRPC, USER_AGENT], SendAwayAfter(START_WAIT)),
-            (
-                Method::Watch,
-                &[GRPC, USER_AGENT],
-                SendAwayAfter(START_WAIT),
-            ),
+            (Method::Put, &[GRPC, USER_AGENT], RejectAfter(START_WAIT)),
+            (Method::Watch, &[GRPC, USER_AGENT], RejectAfter(START_WAIT)),
             (
                 Method::MemberList,
                 &short_timeout,
-                SendAwayAfter(Duration::from_millis(500)),
+                RejectAfter(Duration::from_millis(500)),
             ),
             (Method::Snapshot, &[GRPC, USER_AGENT], Answer),
         ] {

@@ -1,7 +1,7 @@
 //! Which requests a node can answer before it has caught up.
 
 use http::HeaderMap;
-use kv_proto::{Method, internals::retry::method_at};
+use kv_proto::{Method, internals::retry::method_of_path};
 
 use crate::{api::request::session::is_for_diagnosis, node::Node};
 
@@ -23,14 +23,14 @@ impl Requirement {
     pub(super) fn for_request(path: &str, headers: &HeaderMap) -> Requirement {
         // A client can mark its login as being for diagnosis: without a leader, it then accepts a
         // token that only shows the state of the cluster.
-        if is_for_diagnosis(headers) && method_at(path) == Some(Method::Authenticate) {
+        if is_for_diagnosis(headers) && method_of_path(path) == Some(Method::Authenticate) {
             return Requirement::StoredUsers;
         }
         Requirement::for_path(path)
     }
 
     fn for_path(path: &str) -> Requirement {
-        match method_at(path) {
+        match method_of_path(path) {
             Some(
                 Method::Status
                 | Method::Defragment

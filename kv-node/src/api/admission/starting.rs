@@ -88,7 +88,7 @@ pub(super) fn rejection_response(
         // Respond with "no leader": after any other error, earlier releases of Quorate's client
         // would not know that their write was not executed.
         Client::Quorate if reason == NotReadyReason::CatchingUp => {
-            reject_with_reason(no_leader_error(path), error.row().message)
+            reject_with_reason(no_leader_error(path), error.info().message)
         }
         _ => Status::from(error).into_http(),
     }

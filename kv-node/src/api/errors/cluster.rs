@@ -4,7 +4,7 @@ use http::StatusCode as Http;
 use kv_proto::internals::messages;
 use tonic::Code;
 
-use super::{NO_LEADER, Row, row, unknown};
+use super::{ErrorInfo, NO_LEADER, not_executed, outcome_unknown};
 use crate::cluster::membership::{changes::ChangeError, rules::Refusal};
 
 /// Why a call of the Maintenance service was rejected.
@@ -39,29 +39,30 @@ pub enum MaintenanceError {
     DiskFull,
 }
 
-pub(super) fn change_error_info(error: &ChangeError) -> Row {
+pub(super) fn change_error_info(error: &ChangeError) -> ErrorInfo {
     match error {
         ChangeError::Refused(refusal) => rejected_change_info(*refusal),
         ChangeError::NoLeader => NO_LEADER,
-        ChangeError::Unknown => unknown("timed_out", "etcdserver: request timed out"),
+        ChangeError::Unknown => outcome_unknown("timed_out", "etcdserver: request timed out"),
     }
 }
 
-fn rejected_change_info(refusal: Refusal) -> Row {
-    let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
+fn rejected_change_info(refusal: Refusal) -> ErrorInfo {
+    let conflict =
+        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
 
     match refusal {
         Refusal::PeerUrlsExist => {
             conflict("peer_urls_exist", "etcdserver: Peer URLs already exists")
         }
-        Refusal::BadUrls => row(
+        Refusal::BadUrls => not_executed(
             Code::InvalidArgument,
             Http::BAD_REQUEST,
             "bad_urls",
             "etcdserver: given member URLs are invalid",
         ),
         Refusal::IdExists => conflict("member_exists", "etcdserver: member ID already exist"),
-        Refusal::NotFound => row(
+        Refusal::NotFound => not_executed(
             Code::NotFound,
             Http::NOT_FOUND,
             "member_not_found",
@@ -80,13 +81,13 @@ fn rejected_change_info(refusal: Refusal) -> Row {
             "etcdserver: too many learner members in cluster",
         ),
         // etcd has no gRPC code for this error.
-        Refusal::NotEnoughStarted => row(
+        Refusal::NotEnoughStarted => not_executed(
             Code::Unknown,
             Http::CONFLICT,
             "not_enough_started",
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        Refusal::Unhealthy => row(
+        Refusal::Unhealthy => not_executed(
             Code::Unavailable,
             Http::SERVICE_UNAVAILABLE,
             "unhealthy",
@@ -99,16 +100,18 @@ fn rejected_change_info(refusal: Refusal) -> Row {
     }
 }
 
-pub(super) fn maintenance_error_info(error: MaintenanceError) -> Row {
-    let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
-    let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
+pub(super) fn maintenance_error_info(error: MaintenanceError) -> ErrorInfo {
+    let conflict =
+        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
+    let invalid =
+        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
 
     match error {
         MaintenanceError::NotLeader => conflict("not_leader", messages::NOT_LEADER),
         MaintenanceError::BadTransferee => {
             conflict("bad_transferee", "etcdserver: bad leader transferee")
         }
-        MaintenanceError::TransferTimedOut => unknown(
+        MaintenanceError::TransferTimedOut => outcome_unknown(
             "transfer_timed_out",
             "etcdserver: request timed out, leader transfer took too long",
         ),
@@ -123,19 +126,19 @@ pub(super) fn maintenance_error_info(error: MaintenanceError) -> Row {
         MaintenanceError::NoDowngrade => {
             conflict("no_downgrade", "etcdserver: no inflight downgrade job")
         }
-        MaintenanceError::UnknownAction => row(
+        MaintenanceError::UnknownAction => not_executed(
             Code::Unknown,
             Http::BAD_REQUEST,
             "unknown_action",
             "etcdserver: unknown method",
         ),
-        MaintenanceError::SnapshotInProgress => row(
+        MaintenanceError::SnapshotInProgress => not_executed(
             Code::ResourceExhausted,
             Http::CONFLICT,
             "snapshot_read",
-            messages::SNAPSHOT_READ,
+            messages::SNAPSHOT_BEING_READ,
         ),
-        MaintenanceError::DiskFull => row(
+        MaintenanceError::DiskFull => not_executed(
             Code::ResourceExhausted,
             Http::INSUFFICIENT_STORAGE,
             "disk_full",

@@ -4,38 +4,38 @@ use http::{HeaderMap, StatusCode as Http};
 use kv_proto::internals::ERROR_HEADER;
 use tonic::{Code, Status};
 
-use super::{Executed, Row, row, unknown};
+use super::{ErrorInfo, Executed, not_executed, outcome_unknown};
 
-pub(crate) const REQUEST_TIMED_OUT: Row = row(
+pub(crate) const REQUEST_TIMED_OUT: ErrorInfo = not_executed(
     Code::DeadlineExceeded,
     Http::REQUEST_TIMEOUT,
     "body_timed_out",
     "the request did not arrive in time",
 );
-pub(crate) const MESSAGE_TOO_LARGE: Row = row(
+pub(crate) const MESSAGE_TOO_LARGE: ErrorInfo = not_executed(
     Code::ResourceExhausted,
     Http::PAYLOAD_TOO_LARGE,
     "message_too_large",
     "grpc: received message larger than max",
 );
-pub(crate) const RESPONSE_TOO_LARGE: Row = Row {
+pub(crate) const RESPONSE_TOO_LARGE: ErrorInfo = ErrorInfo {
     code: Code::ResourceExhausted,
     http: Http::INTERNAL_SERVER_ERROR,
     name: "response_too_large",
     message: "the response exceeds 4 GiB",
     executed: Executed::Unknown,
 };
-pub(crate) const RESPONSE_NOT_SENT: Row = unknown(
+pub(crate) const RESPONSE_NOT_SENT: ErrorInfo = outcome_unknown(
     "response_not_sent",
     "quorate: no memory for the response, because too many responses are unread: the request may have been executed",
 );
-pub(crate) const BACKUP_INCOMPLETE: Row = row(
+pub(crate) const BACKUP_INCOMPLETE: ErrorInfo = not_executed(
     Code::DeadlineExceeded,
     Http::REQUEST_TIMEOUT,
     "backup_incomplete",
     "quorate: the backup is incomplete, because it was not read for too long",
 );
-pub(crate) const UNKNOWN_SERVICE: Row = row(
+pub(crate) const UNKNOWN_SERVICE: ErrorInfo = not_executed(
     Code::NotFound,
     Http::NOT_FOUND,
     "unknown_service",
@@ -43,13 +43,13 @@ pub(crate) const UNKNOWN_SERVICE: Row = row(
 );
 
 // These errors keep the message that tonic has given them.
-const UNIMPLEMENTED: Row = row(
+const UNIMPLEMENTED: ErrorInfo = not_executed(
     Code::Unimplemented,
     Http::NOT_IMPLEMENTED,
     "unimplemented",
     "",
 );
-const TRANSPORT_FAILED: Row = Row {
+const TRANSPORT_FAILED: ErrorInfo = ErrorInfo {
     code: Code::Internal,
     http: Http::INTERNAL_SERVER_ERROR,
     name: "transport_failed",

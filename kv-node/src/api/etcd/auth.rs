@@ -11,7 +11,7 @@ use std::time::Duration;
 use kv_core::{
     AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
     Request as AccessRequest, Secret,
-    internals::{QUOTA_ROLE, names_quota_role},
+    internals::{QUOTA_ROLE, affects_quota_role},
 };
 use kv_proto::{
     Method, authpb,
@@ -49,7 +49,7 @@ impl AuthService {
         command: AuthCommand,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let description = command.to_string();
-        if names_quota_role(&command) {
+        if affects_quota_role(&command) {
             session.authorize(AccessRequest::Admin).await?;
             let error = ApiError::ReservedRole;
             session
@@ -65,7 +65,7 @@ impl AuthService {
         let result = session.propose(Command::Auth(command)).await;
         match &result {
             Ok(_) => tracing::info!(by = %user, from = %source, "{description}"),
-            Err(error) if error.row().executed == Executed::Unknown => {
+            Err(error) if error.info().executed == Executed::Unknown => {
                 tracing::warn!(by = %user, from = %source, %error, "outcome unknown: {description}");
             }
             Err(_) => {}

@@ -24,7 +24,9 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
 use super::{KV_PATH, kv::KvService, tonic_kv_server};
-use crate::{api::errors::transport, api::server::PREFIX_BYTES, runtime::blocking::block_in_place};
+use crate::{
+    api::errors::transport, api::server::GRPC_PREFIX_BYTES, runtime::blocking::block_in_place,
+};
 
 /// Larger responses are encoded on a thread that serves no other request.
 const LARGE_RESPONSE_BYTES: usize = 4 << 20;
@@ -98,9 +100,10 @@ where
 
 /// The message, if a frame contains one that is complete and not compressed.
 fn complete_message(frame: &Bytes) -> Option<Bytes> {
-    let (&[compressed_flag, length @ ..], message) = frame.split_first_chunk::<PREFIX_BYTES>()?;
+    let (&[compressed_flag, length @ ..], message) =
+        frame.split_first_chunk::<GRPC_PREFIX_BYTES>()?;
     let is_complete = u32::from_be_bytes(length) as usize == message.len();
-    (compressed_flag == 0 && is_complete).then(|| frame.slice(PREFIX_BYTES..))
+    (compressed_flag == 0 && is_complete).then(|| frame.slice(GRPC_PREFIX_BYTES..))
 }
 
 /// Decodes a request, passes it to a method of the service, and encodes the response.
@@ -114,7 +117,7 @@ async fn call_unary<'a, In: Message + Default, Out: Message>(
 
     let length = message.encoded_len();
     let length_prefix = u32::try_from(length).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
-    let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
+    let mut encoded = BytesMut::with_capacity(GRPC_PREFIX_BYTES + length);
     encoded.put_u8(0); // Not compressed.
     encoded.put_u32(length_prefix);
     let mut encode = || message.encode_raw(&mut encoded);

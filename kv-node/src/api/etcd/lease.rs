@@ -250,7 +250,7 @@ async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
     let shutdown = api.node().shutdown_token();
     tokio::select! {
         () = shutdown.cancelled() => ProposeError::Stopped.into(),
-        error = api.wait_until_cut_off(grace_period), if needs_leader => error,
+        error = api.wait_until_leaderless_or_superseded(grace_period), if needs_leader => error,
     }
 }
 

@@ -219,7 +219,7 @@ impl LockQueue {
             // After `Unavailable`, a client with its own lease retries and finds its entry again.
             // Any other entry is abandoned, and would hold the lock until its lease expires.
             Err(error) => {
-                let grpc_code = error.row().code;
+                let grpc_code = error.info().code;
                 grpc_code == Code::Unavailable && !entry.has_implicit_lease
             }
         };

@@ -1,6 +1,6 @@
 //! etcd's Maintenance service: status, alarms, hashes, backups and leadership transfers.
 //!
-//! Hashes, backups and defragmentation must also work on a full disk. They first call `make_room`,
+//! Hashes, backups and defragmentation must also work on a full disk. They first call `release_reserve_if_disk_full`,
 //! which then releases the disk space that the node has set aside, and waits until the store writes
 //! again.
 
@@ -20,7 +20,7 @@ use kv_core::{Alarm, AlarmChange, AlarmKind, Command, Request as AccessRequest};
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
-    internals::NO_DOWNGRADE,
+    internals::EMPTY_DOWNGRADE_INFO,
     internals::hold::Client as ClientKind,
 };
 use kv_store::{Store, StoreFault, internals};
@@ -130,7 +130,12 @@ impl MaintenanceService {
     /// Reads every record up to the revision, and therefore runs on a separate thread. A revision
     /// of 0 or less means the current one.
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
-        self.api.node().inner.space.make_room().await;
+        self.api
+            .node()
+            .inner
+            .space
+            .release_reserve_if_disk_full()
+            .await;
         let store = self.api.node().store().clone();
         let kv_hash = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
             .await
@@ -150,7 +155,12 @@ impl MaintenanceService {
     /// served in the meantime.
     async fn defragment(&self, client: ClientKind) -> Result<pb::DefragmentResponse, ApiError> {
         let _in_flight = self.api.metrics().start_defragmentation();
-        self.api.node().inner.space.make_room().await;
+        self.api
+            .node()
+            .inner
+            .space
+            .release_reserve_if_disk_full()
+            .await;
 
         // A follower may not have applied the compaction that the client has just requested, so
         // catch up first. Without a quorum, the node only erases what it has already compacted.
@@ -163,7 +173,7 @@ impl MaintenanceService {
         let erase_result = self.erase_compacted().await;
         // Operators' scripts typically disarm the NOSPACE alarm next, and then write at once. The
         // quota check must already know the new size by then.
-        self.api.node().inner.space.measure_store();
+        self.api.node().inner.space.check_disk_usage_against_quota();
         erase_result?;
 
         Ok(pb::DefragmentResponse {
@@ -291,7 +301,12 @@ impl MaintenanceService {
             session.record_rejection(Limit::Backups);
             return Err(ProposeError::TooManyRequests.into());
         };
-        self.api.node().inner.space.make_room().await;
+        self.api
+            .node()
+            .inner
+            .space
+            .release_reserve_if_disk_full()
+            .await;
 
         let header = self.api.header(self.api.node().store().revision());
         let node = self.api.node().clone();
@@ -368,7 +383,7 @@ impl Maintenance for MaintenanceService {
         let call = self.api.metrics().start_call(Method::Status);
         let mut response = call.end(Ok(self.status()))?;
         // Adds an empty `downgradeInfo` field to the encoded response.
-        response.extensions_mut().insert(NO_DOWNGRADE);
+        response.extensions_mut().insert(EMPTY_DOWNGRADE_INFO);
         Ok(response)
     }
 

@@ -32,7 +32,7 @@ pub(super) async fn stream_pieces(
     // Any other order is only known after reading everything. As in `Range`, a sort target without
     // a sort order also requests sorting.
     if range.sort_target != SortTarget::Key || range.sort_order == SortOrder::Descend {
-        return Err(ApiError::SortedStream);
+        return Err(ApiError::StreamSortUnsupported);
     }
 
     // Keys are read in ascending order anyway, so nothing has to be sorted.
@@ -42,7 +42,7 @@ pub(super) async fn stream_pieces(
     };
 
     // A piece ends with the value that fills it, so it can exceed its size by one value.
-    claim.limit_held_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
+    claim.limit_resident_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
     let pieces = session.range_pieces(claim, &range, consistency).await?;
 
     Ok(futures::stream::unfold(Some(pieces), move |remaining| {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use axum::{Router, body::Body, extract::State, response::Response, routing::any};
 use futures::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
-use kv_proto::internals::{hold::HoldPolicy, retry::method_at};
+use kv_proto::internals::{hold::HoldPolicy, retry::method_of_path};
 use prost_reflect::MethodDescriptor;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -115,7 +115,7 @@ fn caller_from_request(request: &Request<Body>) -> CallerInfo {
         certificate: request.extensions().get().cloned(),
         source: Source::from_request(request.headers(), request.extensions()),
         // Decides how long the call waits if this node cannot serve it yet.
-        policy: HoldPolicy::new(method_at(request.uri().path()), request.headers()),
+        policy: HoldPolicy::new(method_of_path(request.uri().path()), request.headers()),
     }
 }
 

@@ -129,7 +129,7 @@ impl MemoryClaim {
     }
 
     /// Declares that no more than this much of the read is in memory at a time.
-    pub(in crate::api) fn limit_held_bytes(&mut self, bytes: usize) {
+    pub(in crate::api) fn limit_resident_bytes(&mut self, bytes: usize) {
         self.resident_bytes_max = bytes;
     }
 

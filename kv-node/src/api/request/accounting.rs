@@ -71,7 +71,7 @@ impl<'a> AuditContext<'a> {
         };
 
         let (address, proxy) = self.source.client_and_proxy();
-        let error_info = error.map(ApiError::row);
+        let error_info = error.map(ApiError::info);
         let mut line = AuditRecord {
             user: self.user,
             address,
@@ -377,7 +377,7 @@ fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut AuditRecor
             // Further operations are only counted, in `more`, and `keys` becomes a range that
             // covers them.
             line.more += 1;
-            AuditKeys::widen(&mut line.keys, key, range_end);
+            AuditKeys::extend_to_cover(&mut line.keys, key, range_end);
         }
     }
 }

@@ -195,7 +195,7 @@ impl Api {
 
     /// Waits for an election in progress, and fails if there is no leader or if the cluster is
     /// superseded. A stream that must not miss writes calls this first, because
-    /// [`Api::wait_until_cut_off`] would end it under the same conditions.
+    /// [`Api::wait_until_leaderless_or_superseded`] would end it under the same conditions.
     pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
         if !self.0.node.wait_for_leader().await {
             return Err(ReadBarrierError::NoLeader.into());
@@ -209,7 +209,7 @@ impl Api {
 
     /// Resolves, with the reason, once writes may proceed without this node: another cluster has
     /// taken over, or the node has lost its leader, and has not found one within `grace`.
-    pub(in crate::api) fn wait_until_cut_off(
+    pub(in crate::api) fn wait_until_leaderless_or_superseded(
         &self,
         grace: Duration,
     ) -> BoxFuture<'static, ApiError> {
@@ -223,13 +223,13 @@ impl Api {
         })
     }
 
-    /// Like [`Api::wait_until_cut_off`], and also once this node no longer stores what its leader
+    /// Like [`Api::wait_until_leaderless_or_superseded`], and also once this node no longer stores what its leader
     /// commits. Such a node can still renew leases, but its watches would miss changes.
     pub(in crate::api) fn wait_until_missing_changes(
         &self,
         grace: Duration,
     ) -> BoxFuture<'static, ApiError> {
-        let cut_off = self.wait_until_cut_off(grace);
+        let cut_off = self.wait_until_leaderless_or_superseded(grace);
         let lagging = self.wait_until_lagging(Duration::ZERO);
         Box::pin(async move {
             tokio::select! {
@@ -266,7 +266,7 @@ impl Api {
     }
 
     /// Fails if the cluster is retired, because a new watch would never receive an event.
-    pub(in crate::api) fn require_cluster_not_replaced(&self) -> Result<(), ApiError> {
+    pub(in crate::api) fn require_cluster_not_retired(&self) -> Result<(), ApiError> {
         if self.0.node.is_retired() {
             Err(ApiError::not_promoted())
         } else {
@@ -274,7 +274,7 @@ impl Api {
         }
     }
 
-    /// Resolves once [`Api::require_cluster_not_replaced`] fails. That ends even the watches that
+    /// Resolves once [`Api::require_cluster_not_retired`] fails. That ends even the watches that
     /// accept stale data.
     pub(in crate::api) fn wait_until_retired(&self) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
@@ -526,7 +526,7 @@ impl Api {
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
     pub(in crate::api) async fn sweep_compacted(&self) -> Result<(), ApiError> {
         // On a full disk, release the space that the node has set aside.
-        self.0.node.inner.space.make_room().await;
+        self.0.node.inner.space.release_reserve_if_disk_full().await;
 
         let snapshot_deadline = Instant::now() + SNAPSHOT_WAIT_MAX;
         loop {

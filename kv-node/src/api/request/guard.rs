@@ -73,7 +73,7 @@ pub(in crate::api) async fn authorize_call(
     } else if matches!(method, Some(Method::MemberList | Method::Status)) {
         // To let operators diagnose an outage, these calls also accept a token that a node issued
         // while it had no leader.
-        (session.authorize_status_access(action).await, request)
+        (session.authorize_diagnosis_access(action).await, request)
     } else {
         (session.authorize_action(action, access).await, request)
     };

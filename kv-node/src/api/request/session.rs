@@ -275,11 +275,11 @@ impl Session {
         supports_diagnosis_login
             && !is_verified
             && self.node().no_leader_reason().is_some()
-            && self.node().use_token(token.bytes()) == TokenStatus::Idle
+            && self.node().use_token(token.bytes()) == TokenStatus::LocallyExpired
     }
 
     /// Like [`Session::check_diagnosis_access`], and logs a refusal of this action.
-    pub(in crate::api) async fn authorize_status_access(
+    pub(in crate::api) async fn authorize_diagnosis_access(
         &self,
         action: &str,
     ) -> Result<(), ApiError> {
@@ -350,7 +350,7 @@ impl Session {
             // After the error of `wait_until_lagging`, etcd's Go client resumes on another member.
             // Other clients that require a leader get "no leader" from a lagging member.
             (true, Client::EtcdGo) => (
-                self.wait_until_cut_off(self.leaderless_watch_grace()),
+                self.wait_until_leaderless_or_superseded(self.leaderless_watch_grace()),
                 Duration::ZERO,
             ),
             (true, _) => return self.wait_until_missing_changes(self.leaderless_watch_grace()),

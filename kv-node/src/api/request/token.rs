@@ -27,16 +27,16 @@ impl Api {
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
         }
-        // `ExtendedLate` means that less than half of the token's lifetime was left. The other
+        // `ExtendedNearExpiry` means that less than half of the token's lifetime was left. The other
         // members must then learn of the extension before the client's next call.
-        if let TokenStatus::Valid(_, LifetimeChange::ExtendedLate) = status {
+        if let TokenStatus::Valid(_, LifetimeChange::ExtendedNearExpiry) = status {
             Box::pin(self.node().wait_until_tokens_shared()).await;
         }
 
         match status {
             TokenStatus::Ignored => Ok(None),
             TokenStatus::Valid(caller, _) => Ok(Some(caller)),
-            TokenStatus::Idle | TokenStatus::TooNew | TokenStatus::Invalid => {
+            TokenStatus::LocallyExpired | TokenStatus::TooNew | TokenStatus::Invalid => {
                 Err(AuthError::InvalidToken.into())
             }
         }
@@ -50,10 +50,12 @@ impl Api {
 
         match (node.use_token(token), barrier) {
             // `use_idle_token` asks the other members whether they have seen the token lately.
-            (TokenStatus::Idle, Ok(())) => node.use_idle_token(token, deadline).await,
+            (TokenStatus::LocallyExpired, Ok(())) => node.use_idle_token(token, deadline).await,
             // Report even a timeout as "no leader", which tells the client that its request was
             // not executed.
-            (TokenStatus::Idle | TokenStatus::TooNew, Err(_)) => Err(ReadBarrierError::NoLeader),
+            (TokenStatus::LocallyExpired | TokenStatus::TooNew, Err(_)) => {
+                Err(ReadBarrierError::NoLeader)
+            }
             (status, _) => Ok(status),
         }
     }

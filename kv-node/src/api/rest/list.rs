@@ -79,7 +79,7 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
     // Reserve memory for one page, not for the whole range. A page can exceed its limit by one
     // piece, and a piece by one value.
     let value_bytes_max = session.node().limits().max_request_bytes;
-    claim.limit_held_bytes(PAGE_BYTES_MAX + READ_PIECE_BYTES + value_bytes_max);
+    claim.limit_resident_bytes(PAGE_BYTES_MAX + READ_PIECE_BYTES + value_bytes_max);
     let contents = read_page(session, &mut claim, &position, &query, consistency).await?;
 
     let permit = session

@@ -69,7 +69,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
 
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
-    session.require_cluster_not_replaced()?;
+    session.require_cluster_not_retired()?;
     let auth_changes = AuthChanges::new(session);
     let permit = WatchPermit::authorize(session, &interest).await?;
 

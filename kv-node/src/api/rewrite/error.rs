@@ -62,7 +62,7 @@ impl From<RewriteError> for Problem {
                 conflicts_with_undo,
             } => {
                 let reason = if conflicts_with_undo {
-                    messages::CHANGED_SINCE_UNDONE
+                    messages::CHANGED_SINCE_REVISION_TO_UNDO
                 } else {
                     messages::CHANGED_SINCE_PREVIEW
                 };
@@ -88,7 +88,7 @@ impl From<RewriteError> for Problem {
                 let key = key.map_or("a key".to_owned(), |key| format!("key {}", quote_key(&key)));
                 conflict(format!(
                     "{key} {} while the change is on its way",
-                    messages::KEEPS_CHANGING
+                    messages::REPEATED_WRITE_CONFLICTS
                 ))
             }
             RewriteError::Compacted { oldest } => {

@@ -405,7 +405,11 @@ fn the_largest_rewrite_fits_into_the_log() {
 
     // Revision `1 + n` has `n` keys. Restoring `puts_max` of them fits, and one more does not.
     let txn = plan_txn(&store, &revert(1 + puts_max as i64)).unwrap();
-    assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
+    assert!(
+        Proposal::new(&Command::Txn(txn))
+            .unwrap()
+            .fits_in_log_entry()
+    );
     assert!(matches!(
         plan_txn(&store, &revert(2 + puts_max as i64)),
         Err(RewriteError::TooLarge)
@@ -439,6 +443,10 @@ fn deletion_of_100_000_keys_with_200_bytes_each_can_be_undone() {
     for rewrite in [revert(2), undo(3, ConflictPolicy::Reject)] {
         let txn = plan_txn(&store, &rewrite).unwrap();
         assert!(txn.success == fill.success, "{rewrite:?}");
-        assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
+        assert!(
+            Proposal::new(&Command::Txn(txn))
+                .unwrap()
+                .fits_in_log_entry()
+        );
     }
 }

@@ -60,8 +60,8 @@ use crate::{
 };
 // Whether a port accepts plain connections, TLS, or both.
 pub use kv_serve::Security;
-// `PREFIX_BYTES` is the length of the header of each gRPC message.
-pub(crate) use request_body::{PREFIX_BYTES, RequestBody};
+// `GRPC_PREFIX_BYTES` is the length of the header of each gRPC message.
+pub(crate) use request_body::{GRPC_PREFIX_BYTES, RequestBody};
 use request_span::RequestSpan;
 pub(crate) use response_body::NextMessageSize;
 use response_body::ResponseBody;
@@ -98,7 +98,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Limits shared by all ports of one kind.
 #[derive(Clone, Debug)]
-pub struct Bounds {
+pub struct PortLimits {
     clients: Clients,
     window_bytes: u32,
     /// Memory for incomplete requests and unread responses, which clients share fairly.
@@ -107,16 +107,16 @@ pub struct Bounds {
     traffic_counters_for: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
 }
 
-impl Bounds {
+impl PortLimits {
     /// Limits for untrusted clients. The process can open `files_max` files.
     #[must_use]
-    pub(crate) fn for_clients(files_max: usize) -> Bounds {
+    pub(crate) fn for_clients(files_max: usize) -> PortLimits {
         let budget = FileBudget {
             connections_max: CLIENT_CONNECTIONS_MAX,
             per_connection: 1,
             reserved: RESERVED_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX,
         };
-        Bounds {
+        PortLimits {
             clients: Clients::new(budget.connection_limit(files_max), CLIENT_REQUESTS_MAX),
             window_bytes: CLIENT_WINDOW_BYTES,
             memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
@@ -148,8 +148,8 @@ impl Bounds {
     /// Limits for ports that only serve probes and metrics. They are separate from the clients'
     /// limits: a node with too many clients still works, and a failing probe would restart it.
     #[must_use]
-    pub(crate) fn for_probes() -> Bounds {
-        Bounds {
+    pub(crate) fn for_probes() -> PortLimits {
+        PortLimits {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
             window_bytes: CLIENT_WINDOW_BYTES,
             memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
@@ -159,8 +159,8 @@ impl Bounds {
 
     /// Limits for other members.
     #[must_use]
-    pub fn for_members() -> Bounds {
-        Bounds {
+    pub fn for_members() -> PortLimits {
+        PortLimits {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
             memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
@@ -260,7 +260,7 @@ pub(crate) fn port_security(endpoint: &Listen, tls: Option<&ServerTls>) -> Optio
 pub async fn serve<S>(
     listener: impl Into<Listener>,
     security: Security,
-    bounds: Bounds,
+    bounds: PortLimits,
     service: S,
     stop: CancellationToken,
     drain_timeout: Duration,
@@ -272,7 +272,7 @@ pub async fn serve<S>(
         + 'static,
     S::Future: Send,
 {
-    let Bounds {
+    let PortLimits {
         clients,
         window_bytes,
         memory,

@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// stream of messages may stay open between them, as with gRPC.
 const GATEWAY_PATHS: [&str; 2] = ["/v3/", "/v3beta/"];
 /// Length of the prefix of each gRPC message: a compression flag and the length of the message.
-pub(crate) const PREFIX_BYTES: usize = 5;
+pub(crate) const GRPC_PREFIX_BYTES: usize = 5;
 
 /// The body of an incoming request.
 pub struct RequestBody {
@@ -154,7 +154,7 @@ impl Framing {
     /// For a body that is not a stream of gRPC messages: one message that never ends.
     fn unframed() -> Framing {
         Framing {
-            received_prefix_bytes: PREFIX_BYTES,
+            received_prefix_bytes: GRPC_PREFIX_BYTES,
             payload_len: u32::MAX,
             received_payload_bytes: 0,
         }
@@ -164,7 +164,7 @@ impl Framing {
     fn advance(&mut self, mut data: &[u8]) -> bool {
         let mut has_ended = false;
         while let Some((first, rest)) = data.split_first() {
-            if self.received_prefix_bytes < PREFIX_BYTES {
+            if self.received_prefix_bytes < GRPC_PREFIX_BYTES {
                 // Accumulate the big-endian length. The compression flag comes first, and is
                 // shifted out of the `u32` by the four bytes of the length.
                 self.payload_len = self.payload_len << 8 | u32::from(*first);
@@ -177,7 +177,7 @@ impl Framing {
                 data = rest;
             }
 
-            if self.received_prefix_bytes == PREFIX_BYTES
+            if self.received_prefix_bytes == GRPC_PREFIX_BYTES
                 && self.received_payload_bytes == self.payload_len as usize
             {
                 *self = Framing::default();
@@ -252,7 +252,7 @@ mod tests {
             // A gRPC message: the compression flag, the length and the payload.
             let frame = |length: &usize| {
                 let mut frame = vec![1, 0, 0, 0, u8::try_from(*length).unwrap()];
-                frame.resize(PREFIX_BYTES + length, 0xff);
+                frame.resize(GRPC_PREFIX_BYTES + length, 0xff);
                 frame
             };
             let frames: Vec<Vec<u8>> = lengths.iter().map(frame).collect();

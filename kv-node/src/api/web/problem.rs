@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use serde_json::{Map, Value, json};
 
 use super::body::BodyError;
-use crate::api::errors::{ApiError, Executed, Row};
+use crate::api::errors::{ApiError, ErrorInfo, Executed};
 
 /// An error response.
 #[derive(Debug)]
@@ -118,13 +118,12 @@ impl From<BodyError> for Problem {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
-        // The table of errors has one row for each `ApiError`, with what clients see of it.
-        let Row {
+        let ErrorInfo {
             http: status,
             name,
             executed,
             ..
-        } = error.row();
+        } = error.info();
         let problem = Problem {
             executed,
             ..Problem::new(status, name, error.message())

@@ -198,7 +198,11 @@ impl ControlClient {
 
         let json = Bytes::from(serde_json::to_vec(request).expect("messages are valid JSON"));
         // Boxed, because it is large and becomes part of the futures of all callers.
-        let sending = Box::pin(send((self.dial)(endpoint, connector), name, json));
+        let sending = Box::pin(send_on_transport(
+            (self.dial)(endpoint, connector),
+            name,
+            json,
+        ));
         let connect_and_response_timeout = CALL_TIMEOUT + timeout;
         let response = match tokio::time::timeout(connect_and_response_timeout, sending).await {
             Ok(response) => response,
@@ -266,7 +270,7 @@ impl ControlClient {
 
 /// Sends a call on a given connection. If the peer does not know the gRPC service, the call is
 /// repeated as JSON over HTTP, as release 0.1.0 expects it.
-pub(crate) async fn send(
+pub(crate) async fn send_on_transport(
     peer: Transport,
     name: &'static str,
     json: Bytes,

@@ -41,7 +41,7 @@ use crate::{
 };
 pub(crate) use calls::{CallRegistry, node_starting_error, wrong_member_error};
 pub use client::ControlClient;
-pub(crate) use client::{CLIENT_PORT_ERROR, ControlError, innermost_cause, send};
+pub(crate) use client::{CLIENT_PORT_ERROR, ControlError, innermost_cause, send_on_transport};
 pub(crate) use local::LocalNode;
 pub(crate) use messages::{ChangeRequest, ChangeResponse, HelloResponse, RequestWithLogSummary};
 pub use messages::{MemberRequest, MemberResponse, ProtocolRange};
@@ -70,7 +70,7 @@ pub(crate) struct ControlState {
     /// The identity of this node.
     pub local: Arc<Mutex<LocalNode>>,
     /// Set once Raft is running.
-    pub members: Arc<std::sync::OnceLock<Arc<dyn MembershipHandler>>>,
+    pub membership_handler: Arc<std::sync::OnceLock<Arc<dyn MembershipHandler>>>,
     /// Records the calls of nodes that expect a member of their cluster at this address.
     pub callers: CallerTracker,
 }
@@ -102,7 +102,10 @@ async fn handle_hello(
     let mut hello = block_in_place(|| control.local.lock().hello());
     // Prefer the members in the log. The list on disk is saved a moment after `member add` has
     // returned, so with that list the new node could miss the ID that is reserved for it.
-    let members_in_log = control.members.get().map(|handler| handler.list_members());
+    let members_in_log = control
+        .membership_handler
+        .get()
+        .map(|handler| handler.list_members());
     if let Some(members_in_log) = members_in_log.filter(|members_in_log| !members_in_log.is_empty())
     {
         hello.members = members_in_log;
@@ -134,7 +137,7 @@ async fn handle_member_request(
         return Ok(MemberResponse::OtherCluster(cluster_id));
     }
 
-    Ok(match control.members.get() {
+    Ok(match control.membership_handler.get() {
         Some(handler) => handler.admit(request).await,
         // Raft is not running yet, so there is no leader to refer the caller to.
         None => MemberResponse::Leader(None),
@@ -146,7 +149,7 @@ async fn handle_change(
     request: ChangeRequest,
 ) -> Result<ChangeResponse, Status> {
     let local_cluster_id = block_in_place(|| control.local.lock().identity().cluster_id);
-    Ok(match control.members.get() {
+    Ok(match control.membership_handler.get() {
         Some(handler) if local_cluster_id == Some(request.cluster_id) => {
             // A separate task, so that the change is completed even if the caller disconnects.
             let handler = handler.clone();
@@ -161,12 +164,12 @@ async fn handle_autopilot(
     control: ControlState,
     _: IgnoredAny,
 ) -> Result<Option<AutopilotReport>, Status> {
-    let handler = control.members.get();
+    let handler = control.membership_handler.get();
     Ok(handler.and_then(|handler| handler.autopilot_report()))
 }
 
 async fn handle_recheck_membership(control: ControlState, _: IgnoredAny) -> Result<(), Status> {
-    if let Some(handler) = control.members.get() {
+    if let Some(handler) = control.membership_handler.get() {
         handler.recheck_membership();
     }
     Ok(())

@@ -53,7 +53,8 @@ impl LeaderTransfer {
             let report = self.clone().probe_voters(request.clone()).await;
             let reaches_all_voters = report.probes.len() + 1 == voters.len();
             if reaches_all_voters {
-                false_alarm_until = Instant::now() + timeouts.tick() * limits::FALSE_ALARM;
+                false_alarm_until =
+                    Instant::now() + timeouts.tick() * limits::FALSE_ALARM_MEMORY_TICKS;
             }
 
             // Trust the leader again as soon as it answers. Otherwise, short faults of two

@@ -45,12 +45,12 @@ impl TransferHistory {
     /// Records a transfer because of a fault. The cooldown doubles if the previous one ended less
     /// than the maximum cooldown ago.
     pub(super) fn record_forced_transfer(&mut self, now: Instant) {
-        let cooldown_max = self.tick * limits::COOLDOWN_MAX;
+        let cooldown_max = self.tick * limits::COOLDOWN_TICKS_MAX;
         let cooldown = match self.last_forced_transfer {
             Some(previous) if now < previous.made_at + previous.cooldown + cooldown_max => {
                 cooldown_max.min(2 * previous.cooldown)
             }
-            _ => self.tick * limits::COOLDOWN,
+            _ => self.tick * limits::COOLDOWN_TICKS,
         };
         self.last_forced_transfer = Some(ForcedTransfer {
             made_at: now,
@@ -87,7 +87,7 @@ impl TransferHistory {
 
     /// The number of recent transfers to a voter with a higher priority.
     pub(super) fn recent_priority_transfers(&self, now: Instant) -> u32 {
-        let cooldown_max = self.tick * limits::COOLDOWN_MAX;
+        let cooldown_max = self.tick * limits::COOLDOWN_TICKS_MAX;
         match self.last_priority_transfer {
             Some(last) if now < last.made_at + cooldown_max => last.consecutive_count,
             _ => 0,

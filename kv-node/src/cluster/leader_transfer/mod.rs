@@ -300,7 +300,7 @@ impl LeaderTransfer {
         let faults = *self.0.faults.lock();
         VoterHealth {
             is_stalled: faults.is_too_stalled_to_lead,
-            declines_leadership: faults.low_space_ticks >= limits::LEADER_LOW_SPACE,
+            declines_leadership: faults.low_space_ticks >= limits::LEADER_LOW_SPACE_TICKS,
             ..self.health()
         }
     }

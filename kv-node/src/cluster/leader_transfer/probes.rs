@@ -52,7 +52,7 @@ impl ProbeRequest {
             CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),
             CheckKind::Small => (SMALL_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),
             CheckKind::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE_TIMEOUT_TICKS),
-            CheckKind::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
+            CheckKind::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE_TIMEOUT_TICKS),
         };
         ProbeRequest {
             bytes,

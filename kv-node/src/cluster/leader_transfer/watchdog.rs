@@ -14,11 +14,12 @@ use std::{
 
 use super::voter_health::VoterHealth;
 use crate::consensus::health::{
+    count_consecutive,
     follower::{FollowerProgress, ReplicationSample},
-    limits, next_streak,
+    limits,
 };
 
-/// How often [`limits::PRIORITY_STABLE`] doubles at most, if the leadership keeps coming back.
+/// How often [`limits::PRIORITY_STABLE_TICKS`] doubles at most, if the leadership keeps coming back.
 const STABLE_DOUBLINGS_MAX: u32 = 6;
 
 /// The kinds of connectivity checks. While a fault lasts, the first three follow each other.
@@ -72,7 +73,7 @@ impl VoterState {
             .record(elapsed, tick_interval, voter.replication);
 
         let has_reported = |condition: fn(VoterHealth) -> bool| voter.health.is_some_and(condition);
-        let is_overdue = self.progress.stuck_for() >= overdue_after
+        let is_overdue = self.progress.no_progress_for() >= overdue_after
             || voter.is_heartbeat_overdue
             || has_reported(VoterHealth::is_leader_call_overdue);
         // Ignore a follower whose own disk is stalled: a transfer would not help it.
@@ -81,8 +82,8 @@ impl VoterState {
             && self.progress.lag(elapsed) < overdue_after
             && has_reported(VoterHealth::is_eligible_to_lead);
 
-        self.faulty_ticks = next_streak(self.faulty_ticks, is_faulty);
-        self.ready_ticks = next_streak(self.ready_ticks, is_ready);
+        self.faulty_ticks = count_consecutive(self.faulty_ticks, is_faulty);
+        self.ready_ticks = count_consecutive(self.ready_ticks, is_ready);
         self.is_heartbeat_overdue = voter.is_heartbeat_overdue;
         self.priority = voter.health.map_or(0, |health| health.priority);
     }
@@ -135,7 +136,7 @@ impl Watchdog {
             leader,
             tick_interval,
             elapsed: Duration::ZERO,
-            required_ready_ticks: limits::PRIORITY_STABLE
+            required_ready_ticks: limits::PRIORITY_STABLE_TICKS
                 << priority_transfers.min(STABLE_DOUBLINGS_MAX),
             leader_priority: 0,
             is_leader_faulty: false,
@@ -192,7 +193,7 @@ impl Watchdog {
         self.checked_faults.retain(|id| faulty.contains(id));
         let has_new_fault = faulty != self.checked_faults;
         if has_new_fault && self.expiry_cooldown_ticks == 0 {
-            self.expiry_cooldown_ticks = limits::EXPIRY_DELAY_INTERVAL;
+            self.expiry_cooldown_ticks = limits::EXPIRY_DELAY_INTERVAL_TICKS;
         }
 
         let has_fault = !faulty.is_empty();
@@ -201,7 +202,7 @@ impl Watchdog {
             self.next_backoff_ticks = limits::ELECTION_TICKS;
         }
         if check == CheckKind::Large {
-            self.large_probe_cooldown_ticks = limits::LARGE_PROBE_INTERVAL;
+            self.large_probe_cooldown_ticks = limits::LARGE_PROBE_INTERVAL_TICKS;
         }
 
         self.checked_faults = faulty;
@@ -265,12 +266,13 @@ impl Watchdog {
             Some(CheckKind::Large) => Some(CheckKind::Small),
             Some(CheckKind::Small) => Some(CheckKind::Slow),
             Some(CheckKind::Priority) => {
-                self.priority_cooldown_ticks = limits::PRIORITY_PAUSE;
+                self.priority_cooldown_ticks = limits::PRIORITY_CHECK_COOLDOWN_TICKS;
                 None
             }
             Some(CheckKind::Slow) | None => {
                 self.backoff_ticks = self.next_backoff_ticks;
-                self.next_backoff_ticks = limits::CHECK_PAUSE_MAX.min(2 * self.next_backoff_ticks);
+                self.next_backoff_ticks =
+                    limits::CHECK_BACKOFF_TICKS_MAX.min(2 * self.next_backoff_ticks);
                 None
             }
         };
@@ -278,7 +280,7 @@ impl Watchdog {
 
     /// Makes [`Watchdog::confirm_transfer`] require a second check for some time.
     pub(super) fn record_false_alarm(&mut self) {
-        self.false_alarm_ticks = limits::FALSE_ALARM;
+        self.false_alarm_ticks = limits::FALSE_ALARM_MEMORY_TICKS;
     }
 
     /// Must be called once for a check that has found a better leader. Returns whether to transfer
@@ -290,7 +292,7 @@ impl Watchdog {
     /// the same idea.
     pub(super) fn confirm_transfer(&mut self) -> bool {
         let is_second_check = self.confirmation_window_ticks > 0;
-        self.confirmation_window_ticks = limits::FALSE_ALARM;
+        self.confirmation_window_ticks = limits::FALSE_ALARM_MEMORY_TICKS;
         let has_recent_false_alarm = self.false_alarm_ticks > 0;
         is_second_check || !has_recent_false_alarm || self.is_leader_faulty
     }
@@ -324,10 +326,10 @@ impl Watchdog {
 
     /// Whether there is a fault so recent that the checks may still lead to a transfer.
     pub(super) fn expects_transfer(&self) -> bool {
-        // The countdown starts at `EXPIRY_DELAY_INTERVAL` when a new fault appears, so this holds
-        // for the first `EXPIRY_DELAY` ticks.
-        let is_recent =
-            self.expiry_cooldown_ticks > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
+        // The countdown starts at `EXPIRY_DELAY_INTERVAL_TICKS` when a new fault appears, so this holds
+        // for the first `EXPIRY_DELAY_TICKS` ticks.
+        let is_recent = self.expiry_cooldown_ticks
+            > limits::EXPIRY_DELAY_INTERVAL_TICKS - limits::EXPIRY_DELAY_TICKS;
         is_recent && !self.faulty_voters().is_empty()
     }
 

@@ -100,7 +100,7 @@ impl LeaseExpirer {
             })
             .by(Caller::Node),
             // No keys are deleted: a lease that has received one meanwhile is kept.
-            keys_until: None,
+            key_revision_max: None,
         };
         let outcome = self
             .proposer
@@ -266,7 +266,10 @@ impl LeaseExpirer {
             .proposer
             .with_origin(command, Caller::Node, client_address);
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        let result = self.proposer.propose_in_term(command, term, deadline).await;
+        let result = self
+            .proposer
+            .stamp_and_propose_as_leader(command, term, deadline)
+            .await;
         result
             .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"))
             .ok()

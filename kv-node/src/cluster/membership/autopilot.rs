@@ -179,11 +179,11 @@ impl Roster {
         }
 
         // Another voter that has failed only recently may still return. If silent members are never
-        // removed, recently means within `MEMBER_ABSENCE`.
+        // removed, recently means within `LONG_MEMBER_SILENCE`.
         let has_recent_failure = self.voters().any(|(other_id, other)| {
             let recent_period = || {
                 self.removal_timeout(other_id)
-                    .unwrap_or(limits::MEMBER_ABSENCE)
+                    .unwrap_or(limits::LONG_MEMBER_SILENCE)
             };
             other_id != id && !other.is_working() && other.failed_for() < recent_period()
         });

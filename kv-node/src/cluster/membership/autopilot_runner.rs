@@ -87,7 +87,7 @@ impl Membership {
     /// Records the members' health, and wakes autopilot if a change is due. Must be called at each
     /// tick. `is_sending_snapshot` is whether a snapshot transfer has made progress since the last
     /// tick.
-    pub(crate) fn tick(&self, is_sending_snapshot: bool) {
+    pub(crate) fn update_health_and_wake_autopilot(&self, is_sending_snapshot: bool) {
         self.record_progress(is_sending_snapshot);
         if self.leadership.current() != Leader::Local {
             return;
@@ -140,7 +140,7 @@ impl Membership {
         let roster = self.roster();
         // First correct any member whose `is_forked` flag is outdated.
         if let Some((id, member)) = self.find_fork_update(&roster) {
-            return self.record_fork(id, member).await;
+            return self.commit_fork_update(id, member).await;
         }
         match roster.next_action() {
             Some(action) => self.execute_action(action).await,

@@ -35,7 +35,11 @@ impl Membership {
 
     /// Stores the result of [`Membership::find_fork_update`]. The caller must hold a
     /// `ChangePermit`.
-    pub(super) async fn record_fork(&self, id: u64, member: Member) -> Result<(), ChangeFailure> {
+    pub(super) async fn commit_fork_update(
+        &self,
+        id: u64,
+        member: Member,
+    ) -> Result<(), ChangeFailure> {
         if member.is_forked {
             tracing::warn!(
                 name = member.name,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{limits, next_streak};
+use super::{count_consecutive, limits};
 
 /// What is wrong with a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,8 @@ impl DiskProgress {
         self.completed = writes.completed;
         let waited = self.tick_interval * self.stalled_ticks;
         self.since_long_wait += self.tick_interval;
-        self.stalled_ticks = next_streak(self.stalled_ticks, writes.is_pending && !has_written);
+        self.stalled_ticks =
+            count_consecutive(self.stalled_ticks, writes.is_pending && !has_written);
         if self.stalled_ticks > 0 {
             return;
         }

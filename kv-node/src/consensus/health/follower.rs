@@ -31,7 +31,7 @@ pub(crate) struct FollowerProgress {
     target_set_at: Duration,
     /// The follower has all that the leader had at this time.
     caught_up_as_of: Option<Duration>,
-    stuck_for: Duration,
+    no_progress_for: Duration,
 }
 
 impl FollowerProgress {
@@ -50,9 +50,9 @@ impl FollowerProgress {
         let has_advanced = sample.matched > self.matched || sample.is_receiving_snapshot;
         self.matched = sample.matched;
         if has_advanced || sample.matched >= sample.leader_last_index {
-            self.stuck_for = Duration::ZERO;
+            self.no_progress_for = Duration::ZERO;
         } else {
-            self.stuck_for += elapsed;
+            self.no_progress_for += elapsed;
         }
 
         // Under load, a follower rarely has the leader's latest entry. So measure how long it takes
@@ -65,8 +65,8 @@ impl FollowerProgress {
     }
 
     /// For how long the follower has lacked entries without confirming any.
-    pub(crate) fn stuck_for(&self) -> Duration {
-        self.stuck_for
+    pub(crate) fn no_progress_for(&self) -> Duration {
+        self.no_progress_for
     }
 
     /// For how long the follower has lacked an entry that the leader has had all that time.
@@ -93,7 +93,8 @@ impl FollowerProgress {
 
     /// For how long the follower has been stalled, if it is.
     pub(crate) fn stalled_for(&self, tick: Duration) -> Option<Duration> {
-        (self.stuck_for >= tick * limits::FOLLOWER_STALL_TICKS).then_some(self.stuck_for)
+        (self.no_progress_for >= tick * limits::FOLLOWER_STALL_TICKS)
+            .then_some(self.no_progress_for)
     }
 }
 

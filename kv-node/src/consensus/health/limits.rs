@@ -53,7 +53,7 @@ limits! {
     LEADER_APPLY_STALL_TICKS = 2 * ELECTION_TICKS;
     /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
     /// have filled up too can report that.
-    LEADER_LOW_SPACE = ELECTION_TICKS;
+    LEADER_LOW_SPACE_TICKS = ELECTION_TICKS;
 
     /// A member that has no leader, or whose calls to the leader get no answer, stops proposing
     /// writes.
@@ -66,7 +66,7 @@ limits! {
     CAUGHT_UP_DELAY_TICKS_MAX = ELECTION_TICKS;
     /// A member that has applied no committed entry is not ready, and stops serving clients if it
     /// is a follower.
-    APPLY_STALL = 10 * ELECTION_TICKS;
+    APPLY_STALL_TICKS = 10 * ELECTION_TICKS;
 
     /// For autopilot, a follower that has answered no heartbeat is unreachable.
     FOLLOWER_SILENCE_TICKS = ELECTION_TICKS * 3 / 5;
@@ -83,31 +83,31 @@ limits! {
     /// The limit for probes if the shorter one has found no better leader.
     SLOW_PROBE_TIMEOUT_TICKS = 2 * ELECTION_TICKS;
     /// The limit for probes before a transfer to a voter with a higher priority.
-    PRIORITY_PROBE = ELECTION_TICKS;
+    PRIORITY_PROBE_TIMEOUT_TICKS = ELECTION_TICKS;
     /// The diagnosis reports a link with a longer round trip as slow.
-    ROUND_TRIP = ELECTION_TICKS / 5;
+    SLOW_ROUND_TRIP_TICKS = ELECTION_TICKS / 5;
     /// The shortest interval between two connectivity checks with large probes.
-    LARGE_PROBE_INTERVAL = ELECTION_TICKS;
+    LARGE_PROBE_INTERVAL_TICKS = ELECTION_TICKS;
     /// The longest pause between connectivity checks that find no better leader.
-    CHECK_PAUSE_MAX = 4 * ELECTION_TICKS;
+    CHECK_BACKOFF_TICKS_MAX = 4 * ELECTION_TICKS;
     /// For this long after overdue work turned out to have no cause in the links, it takes more
     /// evidence to replace the leader.
-    FALSE_ALARM = 20 * ELECTION_TICKS;
+    FALSE_ALARM_MEMORY_TICKS = 20 * ELECTION_TICKS;
 
     /// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
-    EXPIRY_DELAY = 3 * ELECTION_TICKS;
+    EXPIRY_DELAY_TICKS = 3 * ELECTION_TICKS;
     /// The shortest interval between two postponements of lease expiry.
-    EXPIRY_DELAY_INTERVAL = 10 * ELECTION_TICKS;
+    EXPIRY_DELAY_INTERVAL_TICKS = 10 * ELECTION_TICKS;
 
     /// A voter's priority counts once it has been healthy and caught up for this long.
-    PRIORITY_STABLE = 5 * ELECTION_TICKS;
+    PRIORITY_STABLE_TICKS = 5 * ELECTION_TICKS;
     /// The pause after a connectivity check has ruled out a voter with a higher priority.
-    PRIORITY_PAUSE = 15 * ELECTION_TICKS;
+    PRIORITY_CHECK_COOLDOWN_TICKS = 15 * ELECTION_TICKS;
     /// The cooldown of a member that has transferred the leadership because of a fault. It doubles
     /// with each further time.
-    COOLDOWN = 30 * ELECTION_TICKS;
+    COOLDOWN_TICKS = 30 * ELECTION_TICKS;
     /// The longest cooldown.
-    COOLDOWN_MAX = 16 * COOLDOWN;
+    COOLDOWN_TICKS_MAX = 16 * COOLDOWN_TICKS;
 }
 
 fixed_limits! {
@@ -121,11 +121,11 @@ fixed_limits! {
     /// The store's disk is reported as stalled.
     STORE_DISK_STALL: Duration = Duration::from_secs(6);
     /// The interval between the probes of a healthy link.
-    LINK_INTERVAL: Duration = Duration::from_secs(5);
+    HEALTHY_LINK_PROBE_INTERVAL: Duration = Duration::from_secs(5);
     /// A failing link is reported. A shorter failure may be a restart.
     LINK_FAILING_MIN: Duration = Duration::from_secs(4);
     /// A member that has been silent or running for less time may only be starting.
-    STARTUP_MS: u64 = 5_000, "ms";
+    STARTUP_GRACE_MS: u64 = 5_000, "ms";
     /// An archive or a standby cluster is reported as lagging.
     REPLICATION_LAG_WARNING_MS: u64 = 10_000, "ms";
     /// A larger difference between two clocks is reported, as in etcd.
@@ -176,23 +176,23 @@ pub(crate) const FAULTY_LINK_FAILURES_MIN: u32 = 4;
 /// A link loses packets once this many of the last eight probes have waited for a retransmission.
 pub(crate) const LOSSY_LINK_LOSSES_MIN: u32 = 3;
 /// If a small probe takes this much longer than usual, the link may have a low bandwidth.
-pub(crate) const BANDWIDTH_DELAY: Duration = Duration::from_millis(15);
+pub(crate) const LOW_BANDWIDTH_DELAY_MIN: Duration = Duration::from_millis(15);
 /// A lost packet delays a probe by about this much, or by a second if it opens the connection.
 pub(crate) const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
 /// Retransmissions only count as packet loss if they reach this share of the sent TCP segments.
 pub(crate) const RESENT_PERCENT_MIN: u64 = 3;
 
 /// A finding is published if it lasts this long, so that an election or a restart causes none.
-pub(crate) const FINDING_CONFIRMED: Duration = Duration::from_secs(2);
+pub(crate) const FINDING_CONFIRMATION_TIME: Duration = Duration::from_secs(2);
 /// If a member has run for less time, the reports of the others describe its previous process.
-pub(crate) const RESTARTED_MS: u64 = 3_000;
+pub(crate) const RECENT_RESTART_MS: u64 = 3_000;
 /// The finding about a link waits this long for the probes of other links, which may show that a
 /// member is the cause.
-pub(crate) const LINK_PENDING_MS: u64 = 9_000;
+pub(crate) const LINK_FINDING_DELAY_MS: u64 = 9_000;
 /// Within this time after a fault has ended, the probes of all links succeed again.
 pub(crate) const LINK_RECOVERY_MS: u64 = 3_000;
 /// A member counts as running if one of its probes has arrived within this time.
-pub(crate) const PROBE_RECEIVED_MS: u64 = 10_000;
+pub(crate) const RECEIVED_PROBE_AGE_MS_MAX: u64 = 10_000;
 /// The reports of different members may be this far apart.
 pub(crate) const REPORT_SKEW_MS: u64 = 500;
 
@@ -201,7 +201,7 @@ pub(crate) const REPORT_SKEW_MS: u64 = 500;
 pub(crate) const REPLACED_MEMBER_SILENCE: Duration = Duration::from_secs(5);
 /// If silent members are never removed, one that has been silent for this long no longer delays the
 /// replacement of others.
-pub(crate) const MEMBER_ABSENCE: Duration = Duration::from_secs(600);
+pub(crate) const LONG_MEMBER_SILENCE: Duration = Duration::from_secs(600);
 /// How long a node that becomes the leader while it is leaving handles the changes of others first.
 /// If it transferred the leadership at once, two leaving nodes could pass it back and forth, and no
 /// node would be removed.
@@ -216,11 +216,12 @@ const _: () = {
         "a disk can be found slow"
     );
     assert!(
-        LINK_INTERVAL.as_millis() + LINK_FAILING_MIN.as_millis() <= LINK_PENDING_MS as u128,
+        HEALTHY_LINK_PROBE_INTERVAL.as_millis() + LINK_FAILING_MIN.as_millis()
+            <= LINK_FINDING_DELAY_MS as u128,
         "the other links of a failed member are found faulty before a single link is reported"
     );
     assert!(
-        LINK_INTERVAL.as_millis() < PROBE_RECEIVED_MS as u128,
+        HEALTHY_LINK_PROBE_INTERVAL.as_millis() < RECEIVED_PROBE_AGE_MS_MAX as u128,
         "a member counts as running between its probes"
     );
     assert!(
@@ -229,7 +230,7 @@ const _: () = {
     );
     assert!(PROBE_TIMEOUT_TICKS < SLOW_PROBE_TIMEOUT_TICKS);
     assert!(
-        2 * ROUND_TRIP < PROBE_TIMEOUT_TICKS,
+        2 * SLOW_ROUND_TRIP_TICKS < PROBE_TIMEOUT_TICKS,
         "a link that is not slow passes a probe on a new connection"
     );
     assert!(
@@ -238,7 +239,7 @@ const _: () = {
         "a voter reports a stall before it would give up the leadership for it"
     );
     assert!(
-        LEADER_APPLY_STALL_TICKS < APPLY_STALL,
+        LEADER_APPLY_STALL_TICKS < APPLY_STALL_TICKS,
         "a leader is replaced before it becomes unready"
     );
     assert!(
@@ -248,11 +249,12 @@ const _: () = {
     assert!(FOLLOWER_LAG_TICKS_MAX < FOLLOWER_STALL_TICKS);
     assert!(
         // A series has two ordinary checks and a slow one, and each takes up to twice its timeout.
-        CHECK_PAUSE_MAX + 2 * (2 * PROBE_TIMEOUT_TICKS + SLOW_PROBE_TIMEOUT_TICKS) < FALSE_ALARM,
+        CHECK_BACKOFF_TICKS_MAX + 2 * (2 * PROBE_TIMEOUT_TICKS + SLOW_PROBE_TIMEOUT_TICKS)
+            < FALSE_ALARM_MEMORY_TICKS,
         "the next series of checks can confirm a result"
     );
     assert!(
-        3 * EXPIRY_DELAY <= EXPIRY_DELAY_INTERVAL,
+        3 * EXPIRY_DELAY_TICKS <= EXPIRY_DELAY_INTERVAL_TICKS,
         "leases can expire at least two thirds of the time"
     );
 };

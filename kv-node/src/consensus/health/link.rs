@@ -114,11 +114,11 @@ impl LinkHistory {
     pub(crate) fn next_probe_at(&self, is_operator_waiting: bool) -> Option<Instant> {
         let interval = match self.state {
             // These probes are large, and so a burden on the link.
-            LinkState::Faulty(ProbeFault::LowBandwidth) => limits::LINK_INTERVAL,
+            LinkState::Faulty(ProbeFault::LowBandwidth) => limits::HEALTHY_LINK_PROBE_INTERVAL,
             LinkState::Faulty(_) | LinkState::Unsure => limits::FAILED_LINK_PROBE_INTERVAL,
             LinkState::Healthy if self.latest.is_delayed => limits::FAILED_LINK_PROBE_INTERVAL,
             LinkState::Healthy if is_operator_waiting => limits::WATCHED_LINK_PROBE_INTERVAL,
-            LinkState::Healthy => limits::LINK_INTERVAL,
+            LinkState::Healthy => limits::HEALTHY_LINK_PROBE_INTERVAL,
         };
         Some(self.probed_at? + interval)
     }

@@ -7,8 +7,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{
+    count_consecutive,
     disk::{DiskProgress, DiskWaits, WriteSample},
-    limits, next_streak,
+    limits,
 };
 
 /// The state of a node at one tick.
@@ -64,10 +65,10 @@ impl LocalProgress {
 
         let stores_nothing =
             sample.stored == previous.stored && sample.stored < sample.leader_committed;
-        self.unstored_ticks = next_streak(self.unstored_ticks, stores_nothing);
+        self.unstored_ticks = count_consecutive(self.unstored_ticks, stores_nothing);
         let applies_nothing =
             sample.applied == previous.applied && sample.applied < sample.committed;
-        self.unapplied_ticks = next_streak(self.unapplied_ticks, applies_nothing);
+        self.unapplied_ticks = count_consecutive(self.unapplied_ticks, applies_nothing);
 
         if self.unstored_commits.len() == limits::LOG_DELAY_TICKS_MAX as usize {
             self.unstored_commits.pop_front();
@@ -83,7 +84,7 @@ impl LocalProgress {
         };
         let is_log_delayed = self.unstored_commits.len() >= delay_ticks_max as usize;
         let is_log_stalled = self.unstored_ticks >= limits::LOG_STALL_TICKS;
-        let is_apply_stalled = self.unapplied_ticks >= limits::APPLY_STALL;
+        let is_apply_stalled = self.unapplied_ticks >= limits::APPLY_STALL_TICKS;
         // This exempts a leader, whose own commits do not raise `leader_committed`.
         let is_behind_leader = sample.applied < sample.leader_committed;
         self.is_left_behind =
@@ -119,7 +120,8 @@ impl LocalProgress {
         }
 
         // The stall is over if an entry has been applied since the last tick.
-        if applied == self.last_sample.applied && self.unapplied_ticks >= limits::APPLY_STALL {
+        if applied == self.last_sample.applied && self.unapplied_ticks >= limits::APPLY_STALL_TICKS
+        {
             let stalled = self.tick_interval * self.unapplied_ticks;
             return Some(format!(
                 "it has applied no entry for {} s",
@@ -208,7 +210,7 @@ mod tests {
     #[test]
     fn a_node_is_not_ready_if_many_entries_wait_or_one_waits_for_long() {
         let mut progress = LocalProgress::new(TICK);
-        for _ in 0..limits::APPLY_STALL {
+        for _ in 0..limits::APPLY_STALL_TICKS {
             progress.tick(stalled_store(8));
             assert_eq!(progress.apply_lag_reason(8, 7), None);
         }

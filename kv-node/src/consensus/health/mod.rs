@@ -26,6 +26,6 @@ pub(crate) mod serving;
 
 /// Updates a count of the consecutive ticks at which a condition has held: adds one if the
 /// condition `holds` at this tick, and resets the count otherwise.
-pub(crate) fn next_streak(ticks: u32, holds: bool) -> u32 {
+pub(crate) fn count_consecutive(ticks: u32, holds: bool) -> u32 {
     if holds { ticks.saturating_add(1) } else { 0 }
 }

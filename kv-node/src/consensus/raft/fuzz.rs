@@ -56,7 +56,7 @@ const DECODERS: [fn(&[u8]) -> bool; 15] = [
     // The leader's result for a forwarded proposal.
     |frame| check_frame(frame, |_: Attempt| {}),
     |frame| {
-        check_zero_copy_frame(frame, format::decode_whole_command, |command| {
+        check_zero_copy_frame(frame, format::decode_command_with_origin, |command| {
             check_apply(&command)
         })
     },

@@ -8,7 +8,7 @@ use super::{
     roles::RoleWatcher,
 };
 use crate::{
-    consensus::health::{limits, next_streak},
+    consensus::health::{count_consecutive, limits},
     telemetry::metrics,
 };
 
@@ -38,7 +38,8 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
         // check takes two samples, and only fails if neither finds a working leader.
         let had_leader = has_working_leader();
         tokio::time::sleep(sample_gap).await;
-        leaderless_checks = next_streak(leaderless_checks, !had_leader && !has_working_leader());
+        leaderless_checks =
+            count_consecutive(leaderless_checks, !had_leader && !has_working_leader());
 
         let is_leaderless = leaderless_checks >= LEADERLESS_CHECKS;
         serving.leaderless.send_if_modified(|leaderless| {

@@ -224,7 +224,7 @@ impl StateMachine {
     fn publish_standby_records(&self, records: &[(Revision, Record)]) {
         self.publish_source();
         // Replication can replace all users, so watches must check their permissions again.
-        self.hub.accounts().record_replaced();
+        self.hub.accounts().record_users_replaced();
 
         let next_revision = self.hub.published() + 1;
         let has_skipped_revisions = match records.first() {

@@ -216,7 +216,7 @@ impl Proposer {
     /// # Errors
     /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead in that
     /// term.
-    pub(crate) async fn propose_in_term(
+    pub(crate) async fn stamp_and_propose_as_leader(
         &self,
         mut command: Command,
         term: u64,
@@ -234,7 +234,7 @@ impl Proposer {
     /// support the command.
     ///
     /// # Errors
-    /// As [`Proposer::propose_in_term`].
+    /// As [`Proposer::stamp_and_propose_as_leader`].
     pub(crate) async fn propose_as_leader(
         &self,
         log_command: &LogCommand<'_>,
@@ -248,7 +248,7 @@ impl Proposer {
 
         let encoded = format::encode_command(log_command).map_err(|_| ProposeError::TooLarge)?;
         let proposal = Proposal { encoded };
-        if !Proposal::fits_log(&proposal) {
+        if !Proposal::fits_in_log_entry(&proposal) {
             return Err(ProposeError::TooLarge);
         }
 
@@ -288,7 +288,7 @@ impl Proposer {
     ) -> Attempt {
         let Some(proposal) = self
             .correct_timestamp(proposal, timestamp_ms)
-            .filter(Proposal::fits_log)
+            .filter(Proposal::fits_in_log_entry)
         else {
             return Attempt::Failed(ProposeError::TooLarge);
         };

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of terms in a short summary, which must fit into a header of HTTP/2. Release 0.1.4
 /// remembers no others.
-pub(crate) const TERMS_MAX: usize = 64;
+pub(crate) const SHORT_SUMMARY_TERMS_MAX: usize = 64;
 /// The number of terms that a member remembers. Each takes about 100 bytes in `identity.json`.
 const REMEMBERED_TERMS_MAX: usize = 4096;
 /// The index at which the first leader of a cluster begins, after the entry with the initial
@@ -189,7 +189,7 @@ impl LogSummary {
     /// Like [`LogSummary::term_record_at`], but only if the result is reliable enough for a
     /// comparison.
     ///
-    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4
+    /// If the store was [`SHORT_SUMMARY_TERMS_MAX`] terms behind the log at a start, release 0.1.4
     /// dropped the terms in between. Such summaries are stored and passed on with snapshots, so the
     /// end of a term before a gap of that size is unknown.
     fn reliable_record_at(&self, index: u64) -> Option<&TermRecord> {
@@ -198,7 +198,7 @@ impl LogSummary {
         let term_gap = self
             .record_after(index)
             .map_or(0, |next| next.term.saturating_sub(record.term));
-        (index == record.first || term_gap < TERMS_MAX as u64).then_some(record)
+        (index == record.first || term_gap < SHORT_SUMMARY_TERMS_MAX as u64).then_some(record)
     }
 
     /// The first term that begins after an index.
@@ -218,10 +218,10 @@ impl LogSummary {
 
     fn earlier_and_recent_terms(&self) -> (&[TermRecord], &[TermRecord]) {
         self.terms
-            .split_at(self.terms.len().saturating_sub(TERMS_MAX))
+            .split_at(self.terms.len().saturating_sub(SHORT_SUMMARY_TERMS_MAX))
     }
 
-    /// The short form of this summary, with the latest [`TERMS_MAX`] terms.
+    /// The short form of this summary, with the latest [`SHORT_SUMMARY_TERMS_MAX`] terms.
     pub(crate) fn shortened(&self) -> LogSummary {
         let (earlier, recent) = self.earlier_and_recent_terms();
         LogSummary {
@@ -278,7 +278,7 @@ impl LogSummary {
 
     fn forget_excess_terms(&mut self) {
         let excess = self.terms.len().saturating_sub(REMEMBERED_TERMS_MAX);
-        test_only_bug!("unknown-terms-differ" => let excess = self.terms.len().saturating_sub(TERMS_MAX));
+        test_only_bug!("unknown-terms-differ" => let excess = self.terms.len().saturating_sub(SHORT_SUMMARY_TERMS_MAX));
         self.terms.drain(..excess);
     }
 

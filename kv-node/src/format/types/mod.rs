@@ -73,7 +73,7 @@ impl Proposal {
 
     /// Whether the proposal fits into a log entry, which adds one byte. Raft stops if the log
     /// refuses an entry.
-    pub(crate) fn fits_log(&self) -> bool {
+    pub(crate) fn fits_in_log_entry(&self) -> bool {
         self.encoded.len() < format::MAX_ENTRY_BYTES
     }
 
@@ -83,7 +83,7 @@ impl Proposal {
     /// If the bytes are not a command that this release knows. That is a bug, because only valid
     /// commands are proposed.
     pub fn command(&self) -> Result<Command, FormatError> {
-        format::decode_whole_command(&self.encoded)
+        format::decode_command_with_origin(&self.encoded)
     }
 }
 

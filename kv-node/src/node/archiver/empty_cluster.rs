@@ -31,12 +31,16 @@ const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until i
 
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
-    node.inner.copy_reports.failed_check.lock().clone()
+    node.inner
+        .archive_and_standby_status
+        .failed_check
+        .lock()
+        .clone()
 }
 
 fn set_failed_check(node: &Node, name: &'static str, reason: &str) {
     let failure = Some(reason.to_owned());
-    *node.inner.copy_reports.failed_check.lock() = Some(Check { name, failure });
+    *node.inner.archive_and_standby_status.failed_check.lock() = Some(Check { name, failure });
 }
 
 /// Returns once the cluster has data, or the archive is known to have none. The node must have
@@ -55,7 +59,7 @@ pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
         () = wait_until_no_restore_needed(node, archive) => {}
     }
 
-    *node.inner.copy_reports.failed_check.lock() = None;
+    *node.inner.archive_and_standby_status.failed_check.lock() = None;
 }
 
 /// Never returns if the archive has data that this cluster has lost.

@@ -120,7 +120,7 @@ impl Archiver<'_> {
             && *last_marked != Some((timeline, epoch))
         {
             self.archive
-                .replace_ancestors(node.identity().cluster_id, lineage, epoch)
+                .mark_ancestors_replaced(node.identity().cluster_id, lineage, epoch)
                 .await?;
             *last_marked = Some((timeline, epoch));
         }

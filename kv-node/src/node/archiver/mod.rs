@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::source::ChangeSource;
 pub(crate) use self::source::upload_last_changes;
-use super::change_stream::{CopyOptions, LastFailure};
+use super::change_stream::{ArchiveAndStandbyOptions, LastFailure};
 use crate::{
     consensus::raft::snapshot_transfer::write_stats::WriteStats,
     node::Node,
@@ -52,7 +52,7 @@ const UPLOAD_INTERVAL: Duration = Duration::from_millis(800);
 pub(crate) async fn run(
     node: Node,
     archive: Archive,
-    options: CopyOptions,
+    options: ArchiveAndStandbyOptions,
     write_stats: WriteStats,
 ) {
     loop {
@@ -78,7 +78,7 @@ pub(crate) async fn run(
 
         publish_report(&node, None);
         node.inner
-            .copy_reports
+            .archive_and_standby_status
             .is_archive_foreign
             .store(false, Ordering::Relaxed);
     }
@@ -87,7 +87,7 @@ pub(crate) async fn run(
 /// Publishes the archive's status in the metrics and in the node's status.
 fn publish_report(node: &Node, report: Option<copies::Archive>) {
     metrics::record_archive(report.as_ref().unwrap_or(&copies::Archive::default()));
-    node.inner.copy_reports.lock().archive = report;
+    node.inner.archive_and_standby_status.lock().archive = report;
 }
 
 fn saturating_millis(duration: Duration) -> u64 {
@@ -98,7 +98,7 @@ fn saturating_millis(duration: Duration) -> u64 {
 struct Archiver<'a> {
     node: &'a Node,
     archive: &'a Archive,
-    options: &'a CopyOptions,
+    options: &'a ArchiveAndStandbyOptions,
     write_stats: &'a WriteStats,
     term: u64,
     started_at: Instant,
@@ -274,7 +274,7 @@ impl Archiver<'_> {
     /// foreign (it belongs to another cluster), or an encryption key is missing or unusable.
     fn record_refusal(&self, error: Option<&ArchiveError>) {
         let is_foreign = matches!(error, Some(ArchiveError::Foreign));
-        let reports = &self.node.inner.copy_reports;
+        let reports = &self.node.inner.archive_and_standby_status;
         reports
             .is_archive_foreign
             .store(is_foreign, Ordering::Relaxed);

@@ -16,7 +16,7 @@ use crate::{
     format::types::ClusterConfig,
     node::{
         Node,
-        change_stream::{CopyOptions, POLL_INTERVAL},
+        change_stream::{ArchiveAndStandbyOptions, POLL_INTERVAL},
     },
 };
 
@@ -26,7 +26,7 @@ const RELEASE_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NOT_ARCHIVING: &str = "this cluster has an archive, but its leader lacks --archive: give all members the flag, or --archive none to stop archiving";
 
 /// Applies a leader's flags to a cluster configuration.
-fn apply_flags(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
+fn apply_flags(options: &ArchiveAndStandbyOptions, cluster_config: &mut ClusterConfig) {
     if options.archive.is_some() || options.stops_archiving {
         cluster_config.archive = options.archive.as_ref().map(ToString::to_string);
     }
@@ -41,13 +41,16 @@ fn apply_flags(options: &CopyOptions, cluster_config: &mut ClusterConfig) {
 
 /// Whether a node with these flags would write unencrypted backups, although the cluster requires
 /// encryption.
-pub(crate) fn lacks_encryption_key(options: &CopyOptions, cluster_config: &ClusterConfig) -> bool {
+pub(crate) fn lacks_encryption_key(
+    options: &ArchiveAndStandbyOptions,
+    cluster_config: &ClusterConfig,
+) -> bool {
     cluster_config.is_encrypted && options.recipients.is_empty() && !options.stops_encrypting
 }
 
 /// The URL of the cluster's archive, if a leader with these flags would fail to maintain it.
 fn unmaintained_archive_url(
-    options: &CopyOptions,
+    options: &ArchiveAndStandbyOptions,
     cluster_config: &ClusterConfig,
 ) -> Option<String> {
     test_only_bug!("missing-archive-flag-unnoticed" => return None);
@@ -59,7 +62,7 @@ fn unmaintained_archive_url(
 
 /// While this node leads, keeps the cluster configuration in line with its flags, or reports that
 /// the cluster has an archive but this node lacks `--archive`.
-pub(crate) async fn run(node: Node, options: CopyOptions) {
+pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions) {
     let needs_update = |cluster_config: &ClusterConfig| {
         let mut desired = cluster_config.clone();
         apply_flags(&options, &mut desired);
@@ -140,16 +143,16 @@ mod tests {
 
     #[test]
     fn missing_flag_is_rejected_and_only_none_disables_the_setting() {
-        let all_flags = CopyOptions {
+        let all_flags = ArchiveAndStandbyOptions {
             archive: Some(Archive::open("file:///archive").unwrap()),
             recipients: Recipients::parse([PUBLIC_KEY]).unwrap(),
-            ..CopyOptions::default()
+            ..ArchiveAndStandbyOptions::default()
         };
-        let no_flags = CopyOptions::default();
-        let disabling_flags = CopyOptions {
+        let no_flags = ArchiveAndStandbyOptions::default();
+        let disabling_flags = ArchiveAndStandbyOptions {
             stops_archiving: true,
             stops_encrypting: true,
-            ..CopyOptions::default()
+            ..ArchiveAndStandbyOptions::default()
         };
 
         let mut cluster_config = ClusterConfig::default();

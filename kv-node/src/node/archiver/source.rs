@@ -14,7 +14,7 @@ use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
 use super::policy::lacks_encryption_key;
-use crate::node::{Node, change_stream::CopyOptions};
+use crate::node::{Node, change_stream::ArchiveAndStandbyOptions};
 
 /// Timeout for the final upload at shutdown.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,14 +25,17 @@ const RECENT_LEADER_WINDOW: Duration = Duration::from_secs(30);
 /// A node, as the archive's shipper sees it.
 pub(super) struct ChangeSource<'a> {
     node: &'a Node,
-    options: &'a CopyOptions,
+    options: &'a ArchiveAndStandbyOptions,
     /// False for the final upload at shutdown. Raft has stopped then, so no read barrier is
     /// possible.
     is_leading: bool,
 }
 
 impl<'a> ChangeSource<'a> {
-    pub(super) fn for_leader(node: &'a Node, options: &'a CopyOptions) -> ChangeSource<'a> {
+    pub(super) fn for_leader(
+        node: &'a Node,
+        options: &'a ArchiveAndStandbyOptions,
+    ) -> ChangeSource<'a> {
         ChangeSource {
             node,
             options,
@@ -106,7 +109,7 @@ impl Cluster for ChangeSource<'_> {
 
 /// Uploads the changes since the last segment, once the node accepts no more writes. They are all
 /// committed, so a new leader can safely upload at the same time.
-pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
+pub(crate) async fn upload_last_changes(node: &Node, options: &ArchiveAndStandbyOptions) {
     test_only_bug!("stop-without-last-upload" => return);
     let has_led_recently = node
         .inner

@@ -31,7 +31,7 @@ use crate::{
     data_dir::quota::FREE_BYTES_MIN,
     node::{
         Node,
-        change_stream::{CopyOptions, POLL_INTERVAL},
+        change_stream::{ArchiveAndStandbyOptions, POLL_INTERVAL},
     },
     runtime::blocking::{block_in_place, spawn_blocking},
 };
@@ -63,7 +63,7 @@ struct ArchivedRevisionRequest {
 pub(crate) fn register_rpc(
     calls: CallRegistry,
     node: &Node,
-    options: &CopyOptions,
+    options: &ArchiveAndStandbyOptions,
 ) -> CallRegistry {
     let state = (node.clone(), options.clone());
     calls.with_handler(
@@ -80,7 +80,7 @@ pub(crate) fn register_rpc(
 /// an archive. Must be called before the tasks that sweep or archive are started.
 pub(crate) fn start(
     node: Node,
-    options: CopyOptions,
+    options: ArchiveAndStandbyOptions,
     client: ControlClient,
     data_dir: &Path,
 ) -> Option<impl Future<Output = ()> + use<>> {
@@ -115,21 +115,21 @@ pub(crate) async fn wait_for_upload(store: &Store) {
 
 /// Whether the cluster has an archive, by the flags or by its configuration. A member that merely
 /// lacks the flag also keeps the revisions, until it is restarted with it.
-fn has_archive(node: &Node, options: &CopyOptions) -> bool {
+fn has_archive(node: &Node, options: &ArchiveAndStandbyOptions) -> bool {
     options.archive.is_some()
         || (node.cluster_config().archive.is_some() && !options.stops_archiving)
 }
 
 /// The last revision in the archive, or `NO_REVISIONS_NEEDED` if the cluster has no archive of its
 /// own. `None` if this node does not lead, or does not know the revision yet.
-fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
+fn archived_revision(node: &Node, options: &ArchiveAndStandbyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
-    match node.copies().archive {
+    match node.archive_and_standby_report().archive {
         // The archive belongs to another cluster.
         Some(_)
             if node
                 .inner
-                .copy_reports
+                .archive_and_standby_status
                 .is_archive_foreign
                 .load(Ordering::Relaxed) =>
         {
@@ -143,7 +143,7 @@ fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
 /// The task that holds back sweeps while the archive needs the compacted revisions.
 struct RevisionRetainer {
     node: Node,
-    options: CopyOptions,
+    options: ArchiveAndStandbyOptions,
     client: ControlClient,
     checkpoint_path: PathBuf,
 }

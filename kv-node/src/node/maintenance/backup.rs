@@ -54,7 +54,7 @@ use crate::{
 const QUEUED_CHUNKS_MAX: usize = 2;
 /// A backup is aborted if its client reads nothing for this long. Until a backup ends, nothing that
 /// it contains can be compacted, so the store would grow up to its quota.
-const UNREAD_MAX: Duration = Duration::from_secs(120);
+const BACKUP_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A chunk of a backup that is being sent.
@@ -95,7 +95,12 @@ pub(crate) async fn stream_from_node(
     impl Stream<Item = Result<BackupChunk, StoreFault>> + Send + 'static + use<>,
 ) {
     let history = node.inner.peer_logs.history().clone();
-    start_stream(node.store().clone(), Some(history), UNREAD_MAX).await
+    start_stream(
+        node.store().clone(),
+        Some(history),
+        BACKUP_CLIENT_IDLE_TIMEOUT,
+    )
+    .await
 }
 
 /// The terms of a node's log, in the form that backups record.
@@ -281,9 +286,9 @@ pub enum RestoreError {
     #[error(
         "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new, or give --name, --initial-cluster and --initial-advertise-peer-urls to `snapshot restore`"
     )]
-    NotFounding,
+    NotAnInitialMember,
     #[error("{} has been used before: move it aside, and restore the backup into a new data directory", .0.display())]
-    UsedDir(PathBuf),
+    DataDirAlreadyUsed(PathBuf),
     #[error(transparent)]
     Founders(#[from] NodeNotFound<u64>),
     #[error(transparent)]

@@ -137,7 +137,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
         // A standby compacts when its source does, and the cluster that has taken over from a
         // former primary may still need its history.
         let must_keep_history =
-            node.is_superseded() || (node.inner.has_upstream && node.is_standby());
+            node.is_superseded() || (node.inner.has_standby_of_flag && node.is_standby());
         let Some(target) = target else {
             continue;
         };

@@ -75,7 +75,7 @@ pub(crate) struct RepairRound {
     /// A sample of the keys whose records no peer has supplied.
     pub(crate) missing_keys: Vec<Bytes>,
     /// The members that may be able to send a snapshot instead.
-    pub(crate) donors: Vec<(u64, Member)>,
+    pub(crate) snapshot_sources: Vec<(u64, Member)>,
 }
 
 impl RepairRound {
@@ -86,7 +86,7 @@ impl RepairRound {
 
         while let Some(from) = next_batch_start {
             let mut fetched_records = RepairRecords::default();
-            let mut donors = Vec::new();
+            let mut snapshot_sources = Vec::new();
             // The first attempt has no records, and finds out which ones are missing.
             let mut progress = round.repair_batch(store, from, &fetched_records).await?;
 
@@ -109,14 +109,14 @@ impl RepairRound {
                     progress = round.repair_batch(store, from, &fetched_records).await?;
                 }
                 if offer.has_snapshot(applied_index) {
-                    donors.push((id, member));
+                    snapshot_sources.push((id, member));
                 }
             }
 
-            // Keep the keys and donors of the first batch that remains incomplete.
+            // Keep the keys and snapshot sources of the first batch that remains incomplete.
             if round.missing_keys.is_empty() {
                 round.missing_keys = progress.missing_keys;
-                round.donors = donors;
+                round.snapshot_sources = snapshot_sources;
             }
             next_batch_start = progress.resume_from;
         }
@@ -240,7 +240,7 @@ impl Repairer {
             {
                 let is_log_complete =
                     block_in_place(|| can_rebuild_from_log(self.node.wal(), store, &identity));
-                if RecoveryAction::choose(is_log_complete, !round.donors.is_empty())
+                if RecoveryAction::choose(is_log_complete, !round.snapshot_sources.is_empty())
                     != RecoveryAction::KeepStore
                 {
                     return RepairOutcome::MustReplaceStore;

@@ -40,7 +40,9 @@ use tokio::{
 
 use self::files::{BackupDir, BackupPoint, IndexEntry, SavedBackup};
 use super::backup;
-use crate::node::{archiver::policy::lacks_encryption_key, change_stream::CopyOptions};
+use crate::node::{
+    archiver::policy::lacks_encryption_key, change_stream::ArchiveAndStandbyOptions,
+};
 use crate::{
     consensus::raft::{
         leader::Leader,
@@ -127,7 +129,7 @@ enum ScheduleError {
 pub(crate) async fn run(
     node: Node,
     schedule: Schedule,
-    options: CopyOptions,
+    options: ArchiveAndStandbyOptions,
     write_stats: WriteStats,
 ) {
     describe_gauge!(
@@ -151,7 +153,7 @@ struct BackupScheduler {
     node: Node,
     schedule: Schedule,
     /// Only the encryption settings are used here.
-    options: CopyOptions,
+    options: ArchiveAndStandbyOptions,
     write_stats: WriteStats,
     last_success: Gauge,
     failures: Counter,
@@ -387,7 +389,7 @@ impl BackupScheduler {
 
     async fn save_backup(&self, backup_dir: &BackupDir) -> Result<(), ScheduleError> {
         // On a full disk, release the reserved space and wait until the store can write again.
-        self.node.inner.space.make_room().await;
+        self.node.inner.space.release_reserve_if_disk_full().await;
 
         // Estimate the size of the backup. The store is compressed, but a backup is not.
         let bytes = self

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     node::{
         Node,
-        change_stream::{CopyOptions, LastFailure, POLL_INTERVAL, Upstream},
+        change_stream::{ArchiveAndStandbyOptions, LastFailure, POLL_INTERVAL, Upstream},
     },
     telemetry::archive_status as metrics,
 };
@@ -40,7 +40,7 @@ const NOT_FOLLOWING: &str = "its leader lacks --standby-of: give all members the
 
 /// Follows the source while this node leads. Without a source, only executes forced promotions.
 /// Full backups are downloaded to `dir`.
-pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
+pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions, dir: PathBuf) {
     loop {
         if options.upstream.is_none() {
             node.wait_for_source(|source| source.is_some()).await;
@@ -71,7 +71,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
             () = driver.failure.restart_on_panic("follow the source", follow_source) => {}
         }
 
-        node.inner.copy_reports.lock().standby = None;
+        node.inner.archive_and_standby_status.lock().standby = None;
         metrics::record_standby(&copies::Standby::default());
     }
 }
@@ -193,7 +193,13 @@ impl FailoverDriver<'_> {
         // needs the reason.
         let published = (state.is_some() || report.forced_because.is_some()).then_some(report);
         let previous = std::mem::replace(
-            &mut self.leader.node.inner.copy_reports.lock().standby,
+            &mut self
+                .leader
+                .node
+                .inner
+                .archive_and_standby_status
+                .lock()
+                .standby,
             published,
         );
         if let Some(state) = state
@@ -270,7 +276,7 @@ impl FailoverDriver<'_> {
         match (action, replicator) {
             (Action::BecomeStandby, _) => {
                 // The ID of the source is not known yet. The first replication step records it.
-                let source = Role::Unidentified.to_source().expect("it is a standby");
+                let source = Role::SourceUnknown.to_source().expect("it is a standby");
                 leader.apply_change(StandbyChange::redirect(source)).await?;
             }
             // As the primary, make sure that the other cluster accepts no writes.

@@ -210,7 +210,7 @@ impl<'a> Replicator<'a> {
             return Err(ReplicationError::SameClusterId);
         }
         let source = Role::Following {
-            of: source_id,
+            source_id,
             backup_revision: 0,
         }
         .to_source()
@@ -392,9 +392,13 @@ impl<'a> Replicator<'a> {
         // if the lineage is unchanged.
         let must_set_has_followed =
             current_config.history.is_some() && !current_config.has_followed;
-        if let Role::Fenced { by, .. } = role {
-            node.apply_standby_change(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
-                .await?;
+        if let Role::Fenced { successor_id, .. } = role {
+            node.apply_standby_change(
+                term,
+                StandbyChange::redirect(Source::succeeded(successor_id)),
+                adopt,
+            )
+            .await?;
         } else if (newer_lineage.is_some() || must_set_has_followed) && node.can_amend_config() {
             node.propose_and_wait_in_term(
                 term,
@@ -600,7 +604,11 @@ impl<'a> Replicator<'a> {
                 let cluster_config = node.cluster_config();
                 let epoch = Epoch::from_revision(node.store().revision());
                 archive
-                    .replace_ancestors(self.local_id(), cluster_config.history.as_ref(), epoch)
+                    .mark_ancestors_replaced(
+                        self.local_id(),
+                        cluster_config.history.as_ref(),
+                        epoch,
+                    )
                     .await?;
                 self.has_marked_takeover = true;
                 Ok(())
@@ -674,11 +682,11 @@ fn is_from_standby_of(changes: &Changes, local_id: u64) -> bool {
 fn stale_reason(cursor: &StreamCursor, local_id: u64) -> Option<String> {
     test_only_bug!("left-behind-unnoticed" => return None);
     let cause = match (cursor.role, cursor.replaced_by) {
-        (Some(Role::Fenced { by, .. }), _) if by != local_id => {
-            format!("its source has handed over to cluster {by:x}")
+        (Some(Role::Fenced { successor_id, .. }), _) if successor_id != local_id => {
+            format!("its source has handed over to cluster {successor_id:x}")
         }
-        (Some(Role::Diverged { by }), _) => {
-            format!("cluster {by:x} has replaced its source by force")
+        (Some(Role::Diverged { successor_id }), _) => {
+            format!("cluster {successor_id:x} has replaced its source by force")
         }
         // The source is a standby itself, and relays the changes of its successor.
         (Some(Role::Succeeded { .. } | Role::Following { .. }), _) => return None,

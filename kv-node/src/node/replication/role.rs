@@ -24,7 +24,7 @@ impl Node {
     /// Whether the cluster is new, and is about to become a standby. A write would make it a second
     /// primary instead.
     pub(crate) fn is_becoming_standby(&self) -> bool {
-        self.inner.has_upstream
+        self.inner.has_standby_of_flag
             && self
                 .inner
                 .store
@@ -63,7 +63,7 @@ impl Node {
     fn is_retired_given_source(&self, source: Option<Source>) -> bool {
         let cannot_follow =
             source.is_some_and(|source| source.awaits_successor() || source.has_diverged());
-        is_fenced(source) && (!self.inner.has_upstream || cannot_follow)
+        is_fenced(source) && (!self.inner.has_standby_of_flag || cannot_follow)
     }
 
     /// Resolves once the cluster's replication source satisfies `condition`.

@@ -137,7 +137,7 @@ async fn begin_seeding(
     // `redirect` replaces the stored source, which also encodes the role.
     let seeding = StandbyChange::redirect(
         Role::Seeding {
-            of: source_id,
+            source_id,
             backup_revision: target_revision,
         }
         .to_source()

@@ -73,9 +73,11 @@ impl Node {
         let status =
             self.authenticator()
                 .verify_and_extend_token(self.store(), token, self.token_salt());
-        // `ExtendedLate` means that less than half of the lifetime was left.
-        if let TokenStatus::Valid(_, LifetimeChange::Extended | LifetimeChange::ExtendedLate) =
-            status
+        // `ExtendedNearExpiry` means that less than half of the lifetime was left.
+        if let TokenStatus::Valid(
+            _,
+            LifetimeChange::Extended | LifetimeChange::ExtendedNearExpiry,
+        ) = status
         {
             self.inner.tokens.begin_round();
             self.inner.tokens.save_needed.notify_one();
@@ -133,7 +135,7 @@ impl Node {
         });
         let _ = timeout(BEST_EFFORT_TIMEOUT, all_peers_polled).await;
         match self.use_token(token) {
-            TokenStatus::Idle => {}
+            TokenStatus::LocallyExpired => {}
             status => return Ok(status),
         }
 

@@ -235,6 +235,6 @@ impl LinkMonitor {
         let due = idle.filter_map(|peer| peer.history.next_probe_at(is_refresh_requested));
         due.filter(|due| *due > now)
             .min()
-            .unwrap_or(now + limits::LINK_INTERVAL)
+            .unwrap_or(now + limits::HEALTHY_LINK_PROBE_INTERVAL)
     }
 }

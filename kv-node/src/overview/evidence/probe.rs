@@ -21,7 +21,9 @@ use tonic::{Code, Status};
 
 use crate::{
     cluster::{
-        control::{CLIENT_PORT_ERROR, ControlClient, MembershipHandler, innermost_cause, send},
+        control::{
+            CLIENT_PORT_ERROR, ControlClient, MembershipHandler, innermost_cause, send_on_transport,
+        },
         probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     },
     consensus::{
@@ -134,7 +136,7 @@ impl LinkProber {
         let expected_duration = usual_round_trip * EXPECTED_PROBE_ROUND_TRIPS;
         result.is_delayed = started_at.elapsed() > expected_duration + limits::RETRANSMISSION_DELAY;
 
-        if round_trip > timeouts.tick() * limits::ROUND_TRIP {
+        if round_trip > timeouts.tick() * limits::SLOW_ROUND_TRIP_TICKS {
             let mut reason = format!("a round trip takes {} ms", round_trip.as_millis());
             if echo_round_trip.is_none() {
                 reason += &format!(
@@ -153,7 +155,7 @@ impl LinkProber {
         };
 
         // A slow echo may indicate a low bandwidth. Only then is the large probe worth its cost.
-        if echo_round_trip > 2 * usual_round_trip + limits::BANDWIDTH_DELAY {
+        if echo_round_trip > 2 * usual_round_trip + limits::LOW_BANDWIDTH_DELAY_MIN {
             self.probe_bandwidth(target, transport, round_trip).await?;
             result.carries_large_values = true;
         }
@@ -218,7 +220,12 @@ impl LinkProber {
         let time_limit = self.network.timeouts().call();
         let started_at = Instant::now();
         let sent_ms = self.node.unix_ms();
-        let failure = match timeout(time_limit, Box::pin(send(transport, PING_RPC, json))).await {
+        let failure = match timeout(
+            time_limit,
+            Box::pin(send_on_transport(transport, PING_RPC, json)),
+        )
+        .await
+        {
             Ok(Ok(json)) => {
                 let remote_ms = serde_json::from_slice(&json).ok();
                 return Ok(

@@ -372,7 +372,7 @@ fn check_withheld_votes(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
     let past_startup = input
         .reporters()
-        .filter(|reporter| reporter.node.uptime_ms >= limits::STARTUP_MS);
+        .filter(|reporter| reporter.node.uptime_ms >= limits::STARTUP_GRACE_MS);
     // `awaited` is the member for which the reporter withholds its vote.
     let waiting = past_startup.filter(|reporter| reporter.evidence.awaited.is_some());
     // A member may wait for one that waits in turn. Only the last in that chain prevents the

@@ -120,7 +120,8 @@ impl<'a> DiagnosisInput<'a> {
     }
 
     fn has_just_started(&self, id: &str) -> bool {
-        self.reporters()
-            .any(|reporter| reporter.id == id && reporter.node.uptime_ms < limits::RESTARTED_MS)
+        self.reporters().any(|reporter| {
+            reporter.id == id && reporter.node.uptime_ms < limits::RECENT_RESTART_MS
+        })
     }
 }

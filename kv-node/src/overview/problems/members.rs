@@ -144,7 +144,7 @@ fn is_failure_explained(id: &str, findings: &[Finding]) -> bool {
 }
 
 fn check_silent(input: &DiagnosisInput<'_>, member: &Member) -> Option<Finding> {
-    if member.silent_for_ms? < limits::STARTUP_MS || member.health != "silent" {
+    if member.silent_for_ms? < limits::STARTUP_GRACE_MS || member.health != "silent" {
         return None;
     }
 

@@ -61,7 +61,7 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
             has_host_responded(&edge) && !healthy.iter().any(|other| other.to == edge.to);
         // Packet loss is random, so another link may only appear healthy so far.
         let is_recent_loss = edge.link.fault() == Some(ProbeFault::Lossy)
-            && edge.link.changed_ms_ago < Some(limits::LINK_PENDING_MS);
+            && edge.link.changed_ms_ago < Some(limits::LINK_FINDING_DELAY_MS);
         let culprit = if is_confirmed_by_host {
             Some(edge.to)
         } else if is_recent_loss {
@@ -117,8 +117,10 @@ fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
     related.any(|other| match other.link.state {
         LinkState::Healthy if other.has_just_recovered() => true,
         // The other link may look healthy only because its last probe began before this fault.
-        LinkState::Healthy => failing_ms < limits::LINK_PENDING_MS.min(other.link.probed_ms_ago),
-        LinkState::Unsure => failing_ms < limits::LINK_PENDING_MS,
+        LinkState::Healthy => {
+            failing_ms < limits::LINK_FINDING_DELAY_MS.min(other.link.probed_ms_ago)
+        }
+        LinkState::Unsure => failing_ms < limits::LINK_FINDING_DELAY_MS,
         LinkState::Faulty(_) => false,
     })
 }
@@ -129,7 +131,7 @@ fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
     // began. The margin allows for members having reported at slightly different times.
     let failing_ms = edge.link.changed_ms_ago.unwrap_or(0);
     let certainly_failing_ms = failing_ms.saturating_sub(limits::REPORT_SKEW_MS);
-    let ping_age_max_ms = limits::PROBE_RECEIVED_MS.min(certainly_failing_ms);
+    let ping_age_max_ms = limits::RECEIVED_PROBE_AGE_MS_MAX.min(certainly_failing_ms);
     let links = input
         .reporters()
         .flat_map(|reporter| &reporter.evidence.links);

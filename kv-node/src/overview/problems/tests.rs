@@ -293,7 +293,7 @@ fn link_finding_is_delayed_while_related_probes_are_pending() {
     fixture.link_mut(1, 2).state = LinkState::Unsure;
     assert_eq!(fixture.diagnosis(), "");
 
-    // The fault has now lasted longer than `limits::LINK_PENDING_MS`.
+    // The fault has now lasted longer than `limits::LINK_FINDING_DELAY_MS`.
     fixture.link_mut(0, 2).changed_ms_ago = Some(10_000);
     assert_eq!(fixture.diagnosis(), "link-broken ?02");
 }

@@ -29,7 +29,7 @@ pub(crate) enum LifetimeChange {
     Extended,
     /// Less than half of the lifetime was left, so the client's next call may depend on this
     /// extension.
-    ExtendedLate,
+    ExtendedNearExpiry,
 }
 
 /// The extended tokens that this node knows of.
@@ -86,7 +86,7 @@ impl TokenExtensions {
         if !table.extend(token.id, now_ms.saturating_add(self.ttl_ms)) {
             Some(LifetimeChange::Unchanged)
         } else if expiry_ms.saturating_sub(now_ms) < self.ttl_ms / 2 {
-            Some(LifetimeChange::ExtendedLate)
+            Some(LifetimeChange::ExtendedNearExpiry)
         } else {
             Some(LifetimeChange::Extended)
         }
@@ -225,7 +225,7 @@ mod tests {
         // extended.
         for (now_s, expected) in [
             (9, Some(LifetimeChange::Unchanged)),
-            (169, Some(LifetimeChange::ExtendedLate)),
+            (169, Some(LifetimeChange::ExtendedNearExpiry)),
             (179, Some(LifetimeChange::Extended)),
             (188, Some(LifetimeChange::Unchanged)),
             (349, None),

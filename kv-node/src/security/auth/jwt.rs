@@ -1,6 +1,6 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! A `Bearer` is the user that a token was issued to. `VerifyOnly` is the error of a node that has
+//! A `Bearer` is the user that a token was issued to. `NoSigningKey` is the error of a node that has
 //! no key to sign with.
 
 mod keys;
@@ -15,7 +15,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, jwk:
 use kv_tls::pem;
 use serde::{Deserialize, Serialize};
 
-use super::{Bearer, VerifyOnly};
+use super::{Bearer, NoSigningKey};
 
 /// Why the JWT options in `--auth-token` cannot be used. No message repeats a value that may be a
 /// secret.
@@ -155,20 +155,20 @@ impl Jwt {
         };
         let now = Duration::ZERO;
         match self.issue(&probe, now) {
-            Err(VerifyOnly) if self.signing_key.is_none() => Ok(()),
+            Err(NoSigningKey) if self.signing_key.is_none() => Ok(()),
             Ok(token) if self.verify(token.as_bytes(), now) == Some(probe) => Ok(()),
             _ => Err(JwtError::KeyMismatch),
         }
     }
 
-    pub(super) fn issue(&self, bearer: &Bearer, now: Duration) -> Result<String, VerifyOnly> {
+    pub(super) fn issue(&self, bearer: &Bearer, now: Duration) -> Result<String, NoSigningKey> {
         let claims = Claims {
             username: bearer.name.clone(),
             revision: bearer.revision,
             exp: (now + self.ttl).as_secs(),
         };
-        let key = self.signing_key.as_ref().ok_or(VerifyOnly)?;
-        jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|_| VerifyOnly)
+        let key = self.signing_key.as_ref().ok_or(NoSigningKey)?;
+        jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|_| NoSigningKey)
     }
 
     pub(super) fn verify(&self, token: &[u8], now: Duration) -> Option<Bearer> {
@@ -259,7 +259,10 @@ mod tests {
                     verify_only.verify(token.as_bytes(), unix_time(100)),
                     Some(bearer.clone())
                 );
-                assert_eq!(verify_only.issue(&bearer, unix_time(100)), Err(VerifyOnly));
+                assert_eq!(
+                    verify_only.issue(&bearer, unix_time(100)),
+                    Err(NoSigningKey)
+                );
             }
         }
     }

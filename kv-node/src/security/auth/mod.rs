@@ -54,7 +54,7 @@ pub(crate) enum TokenScope {
 /// This node has no key to sign tokens with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this node can only verify tokens, not sign them")]
-pub struct VerifyOnly;
+pub struct NoSigningKey;
 
 /// The kind of tokens, and what is needed to issue them.
 #[derive(Debug, Clone)]
@@ -72,13 +72,13 @@ impl TokenProvider {
     /// Issues a token for a user who has authenticated.
     ///
     /// # Errors
-    /// [`VerifyOnly`] if there is no key to sign with.
+    /// [`NoSigningKey`] if there is no key to sign with.
     pub(crate) fn issue(
         &self,
         bearer: &Bearer,
         secret: &Secret,
         now: Duration,
-    ) -> Result<String, VerifyOnly> {
+    ) -> Result<String, NoSigningKey> {
         match self {
             TokenProvider::Simple { ttl } => Ok(simple::issue(bearer, secret, now + *ttl)),
             TokenProvider::Jwt(jwt) => jwt.issue(bearer, now),
@@ -93,7 +93,7 @@ pub(crate) enum TokenStatus {
     Ignored,
     Valid(Caller, LifetimeChange),
     /// The token has expired, unless it was used on another member.
-    Idle,
+    LocallyExpired,
     /// The token was issued after a change of the users that this node has not applied yet.
     TooNew,
     Invalid,
@@ -113,7 +113,7 @@ pub enum LoginError {
     Password(#[from] PasswordError),
     /// The password is correct, but this node cannot issue tokens.
     #[error(transparent)]
-    VerifyOnly(#[from] VerifyOnly),
+    NoSigningKey(#[from] NoSigningKey),
 }
 
 /// Authenticates clients. Clones share the thread that checks passwords, and its limits.
@@ -197,7 +197,7 @@ impl Authenticator {
         match check_bearer(store, &token.bearer) {
             TokenStatus::Valid(caller, _) => match self.extensions.record_use(&token) {
                 Some(lifetime) => TokenStatus::Valid(caller, lifetime),
-                None => TokenStatus::Idle,
+                None => TokenStatus::LocallyExpired,
             },
             other => other,
         }

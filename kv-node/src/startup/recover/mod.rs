@@ -128,7 +128,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
 
     // Files that an interrupted restore or recovery has left behind may be overwritten.
     let has_files = std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some());
-    if has_files && !PendingRestore::is_marked(into).unwrap_or(false) {
+    if has_files && !PendingRestore::is_unfinished(into).unwrap_or(false) {
         return Err(RecoverError::NotEmpty(into.clone()));
     }
     if !args.yes {

@@ -56,7 +56,7 @@ pub(super) fn load_or_create(
     // A used directory accepts only the backup from which its cluster was created, whose hash is
     // in `restored`.
     if backup_hash.is_some() && backup_hash != identity.restored {
-        return Err(RestoreError::UsedDir(settings.data_dir.clone()).into());
+        return Err(RestoreError::DataDirAlreadyUsed(settings.data_dir.clone()).into());
     }
     if identity.removed {
         return Err(RunError::Removed);
@@ -212,7 +212,7 @@ fn new_identity(settings: &Settings, backup_hash: Option<String>) -> Result<Iden
             bootstrap::derive_static_ids(members, &token, &settings.name, &settings.peer_urls)?
                 .node_id
         }
-        _ if backup_hash.is_some() => return Err(RestoreError::NotFounding.into()),
+        _ if backup_hash.is_some() => return Err(RestoreError::NotAnInitialMember.into()),
         Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
             rand::random::<u64>().max(1)
         }

@@ -57,7 +57,7 @@ use crate::{
     api::{
         self,
         server::{
-            self, Bounds, Security,
+            self, PortLimits, Security,
             switch::{Front, Port, ProbesOnly},
         },
     },
@@ -121,7 +121,7 @@ pub struct Running {
     peer_port: Port<PeerPort>,
     client_port: Port<api::ClientPort>,
     /// The limits and the connections of the client ports, once those are open.
-    client_limits: Option<Bounds>,
+    client_limits: Option<PortLimits>,
     /// Answers on the client ports until the node serves clients.
     admission: api::StartupAdmission,
     /// Describes the current step of the startup, such as "restoring a backup".
@@ -280,12 +280,12 @@ impl Running {
         client_listeners: Vec<(Listener, Security)>,
         metrics_listeners: Vec<(Listener, Security)>,
     ) {
-        let peer_limits = Bounds::for_members();
+        let peer_limits = PortLimits::for_members();
         let open_files_max = kv_serve::raise_open_files();
-        let client_limits = Bounds::for_clients(open_files_max);
+        let client_limits = PortLimits::for_clients(open_files_max);
         self.client_limits = Some(client_limits.clone());
         kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
-        let probe_limits = Bounds::for_probes();
+        let probe_limits = PortLimits::for_probes();
 
         // `browsers.before` wraps a service in the rules for requests from web browsers.
         for (listener, security) in peer_listeners {
@@ -334,7 +334,7 @@ impl Running {
         backup_hash: Option<String>,
         tls: LoadedTls,
     ) -> Result<Running, RunError> {
-        if settings.measures_calls {
+        if settings.records_grpc_durations {
             metrics::enable_call_durations();
         }
 
@@ -358,7 +358,7 @@ impl Running {
         let control = ControlState {
             callers: callers.clone(),
             local: local_node.clone(),
-            members: Arc::new(OnceLock::new()),
+            membership_handler: Arc::new(OnceLock::new()),
         };
 
         let startup_status = watch::Sender::new("starting".to_owned());

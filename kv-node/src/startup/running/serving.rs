@@ -147,7 +147,8 @@ impl Running {
         let calls = self.repair_server.register_calls(calls, &self.term_history);
         let calls = overview.register_handlers(calls);
         let calls = allowance::register_rpc(calls, cluster_id, &inner.space);
-        let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
+        let calls =
+            archiver::unarchived::register_rpc(calls, node, &self.settings.archive_and_standby);
         let calls = tokens::exchange::register_rpc(calls, node);
 
         // Release 0.1.2 did not count memory towards the quota. A store that it has filled gets an
@@ -176,7 +177,7 @@ impl Running {
 
         assert!(
             self.control
-                .members
+                .membership_handler
                 .set(Arc::new(inner.membership.clone()))
                 .is_ok(),
             "a node starts once"
@@ -259,7 +260,7 @@ impl Running {
     fn start_store_maintenance(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
-        let archive_options = self.settings.copies.clone();
+        let archive_options = self.settings.archive_and_standby.clone();
         // With an archive, this task keeps compacted revisions on disk until they are archived.
         if let Some(task) =
             archiver::unarchived::start(node.clone(), archive_options, deps.client.clone(), &dir)
@@ -312,13 +313,13 @@ impl Running {
                 schedule::run(
                     node.clone(),
                     schedule,
-                    self.settings.copies.clone(),
+                    self.settings.archive_and_standby.clone(),
                     deps.network.snapshot_transfers().write_stats(),
                 ),
             );
         }
 
-        let options = &self.settings.copies;
+        let options = &self.settings.archive_and_standby;
         if let Some(archive) = options.archive.clone() {
             let writes = deps.network.snapshot_transfers().write_stats();
             let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
@@ -398,7 +399,7 @@ impl Running {
             "peer-addresses",
             deps.network
                 .clone()
-                .refresh_dns_cache(self.settings.names.clone()),
+                .refresh_dns_cache(self.settings.name_resolver.clone()),
         );
         tasks::spawn_finite(
             node,
@@ -465,7 +466,7 @@ impl Running {
             contain_panics(overview.clone().share_events()),
         );
 
-        if self.settings.diagnoses {
+        if self.settings.runs_diagnostics {
             tasks::spawn(
                 node,
                 "diagnosis",
@@ -511,7 +512,7 @@ impl Running {
             readiness::admit_clients_when_ready(
                 node.clone(),
                 client_urls,
-                self.settings.copies.archive.clone(),
+                self.settings.archive_and_standby.archive.clone(),
                 self.client_port.clone(),
                 service,
                 self.admission.clone(),
@@ -542,12 +543,12 @@ impl Running {
             shares_data_dir: self.settings.shares_data_dir,
             free_bytes,
             free_inodes: self.settings.free_inodes,
-            resources: self.settings.resources,
+            sample_resources: self.settings.sample_resources,
             clients: self
                 .client_limits
                 .as_ref()
                 .map(|limits| limits.clients().clone()),
-            names: self.settings.names.clone(),
+            name_resolver: self.settings.name_resolver.clone(),
             certificates: self.tls.clone(),
             settings: self.settings.cluster_wide_flags(),
             has_auto_compaction: self.settings.retention.is_some(),

@@ -139,7 +139,11 @@ impl Running {
         self.close_ports().await;
         node.inner.background.close();
         node.inner.background.wait().await;
-        Box::pin(archiver::upload_last_changes(node, &self.settings.copies)).await;
+        Box::pin(archiver::upload_last_changes(
+            node,
+            &self.settings.archive_and_standby,
+        ))
+        .await;
 
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();

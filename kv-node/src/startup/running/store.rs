@@ -85,7 +85,9 @@ impl Running {
         match repair::load_error(&store) {
             Some(reason) => Ok(opener.recover_unloadable(store, reason).await?.into()),
             // The last run found damage, and marked the store for a full verification.
-            None if repair::was_distrusted(&store) => opener.repair_or_replace(store).await,
+            None if repair::was_verification_requested(&store) => {
+                opener.repair_or_replace(store).await
+            }
             None => Ok(store.into()),
         }
     }
@@ -132,14 +134,18 @@ impl StoreOpener<'_> {
             }
         };
 
-        Ok(match self.choose_recovery(&store, &round.donors) {
-            RecoveryAction::ReplayLog => self.replace_with_empty_store(store).await?.into(),
-            RecoveryAction::InstallSnapshot => OpenedStore {
-                has_replacement_failed: !self.replace_with_snapshot(&store, &round.donors).await,
-                store,
+        Ok(
+            match self.choose_recovery(&store, &round.snapshot_sources) {
+                RecoveryAction::ReplayLog => self.replace_with_empty_store(store).await?.into(),
+                RecoveryAction::InstallSnapshot => OpenedStore {
+                    has_replacement_failed: !self
+                        .replace_with_snapshot(&store, &round.snapshot_sources)
+                        .await,
+                    store,
+                },
+                RecoveryAction::KeepStore => store.into(),
             },
-            RecoveryAction::KeepStore => store.into(),
-        })
+        )
     }
 
     /// Recovers a store whose state cannot be loaded, by fetching keys from peers or by replacing

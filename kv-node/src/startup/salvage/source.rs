@@ -131,7 +131,7 @@ impl SalvageSource {
 /// The error for a directory that has no data because a restore into it was interrupted, or because
 /// no node has loaded the restored backup yet. `None` if neither is the case.
 pub(crate) fn pending_restore_error(dir: &Path) -> Option<Error> {
-    if PendingRestore::is_marked(dir).ok()? {
+    if PendingRestore::is_unfinished(dir).ok()? {
         return Some(Error::UnfinishedRestore(dir.to_owned()));
     }
     let backup = dir.join(RESTORE_FILE);

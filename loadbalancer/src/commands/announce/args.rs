@@ -13,7 +13,7 @@ use kv_proto::mvccpb::KeyValue;
 
 use crate::commands::probe::{ProbeArgs, parse_duration};
 use crate::seed::Seed;
-use crate::services::{self, Instance};
+use crate::services::{self, ParsedAnnouncement};
 
 /// Arguments of `quorate announce`.
 #[derive(Debug, Clone, clap::Args)]
@@ -91,7 +91,7 @@ impl Args {
     pub(super) fn build_announcement(
         &self,
         host: &str,
-    ) -> Result<(Announcement, Seed, Instance), Invalid> {
+    ) -> Result<(Announcement, Seed, ParsedAnnouncement), Invalid> {
         let instance = kv_client::Instance {
             address: self.address.clone(),
             host: host.to_owned(),
@@ -129,7 +129,7 @@ impl Args {
 }
 
 /// Reads an announcement as a balancer does, except that a field without effect is an error.
-fn parse_announcement(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
+fn parse_announcement(announcement: &Announcement) -> Result<(Seed, ParsedAnnouncement), Invalid> {
     let kv = KeyValue {
         key: announcement.key().to_owned().into(),
         value: announcement.value(),

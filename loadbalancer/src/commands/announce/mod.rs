@@ -28,7 +28,7 @@ use self::signals::SignalListener;
 use super::probe::Probe;
 use super::services::fetch_warnings;
 use crate::seed::Seed;
-use crate::services::Instance;
+use crate::services::ParsedAnnouncement;
 
 /// Pause between two checks of an instance that has not been healthy yet.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,7 +58,7 @@ pub struct Announcer {
     announcement: Announcement,
     /// The server's host and port.
     endpoint: Seed,
-    instance: Instance,
+    instance: ParsedAnnouncement,
     probe: Probe,
     command: Vec<OsString>,
     drain_timeout: Duration,

@@ -297,7 +297,7 @@ mod tests {
         backend.set_name(Some("<b>\u{202e}web".to_owned()));
         backend.record_check(LastCheck {
             has_response: true,
-            is_concurrent: false,
+            answers_checks_while_busy: false,
             term_id: None,
             passed: true,
             summary: "<script>&".to_owned(),

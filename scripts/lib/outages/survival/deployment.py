@@ -139,7 +139,7 @@ class Deployment(Site):
             raise Failure("a member does not count its watches")
         return int(watches)
 
-    def leads(self, node: Node) -> bool:
+    def is_leader(self, node: Node) -> bool:
         return node.metric("etcd_server_is_leader") == 1
 
     def wait_for(self, node: Node) -> None:
@@ -185,7 +185,7 @@ class Deployment(Site):
 
         # etcdctl runs in the member's network namespace, where `restrict_gateway_to` has no effect.
         arguments = [
-            *self.wrappers[node],
+            *self.command_prefixes[node],
             str(self.etcd.with_name("etcdctl")),
             *flag_arguments(flags),
             *command.split(),

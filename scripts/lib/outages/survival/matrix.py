@@ -105,7 +105,7 @@ class Matrix:
             *self.clients,
         ]
         process.command = [
-            *namespaces.python(namespaces.NETWORK_AND_MOUNTS),
+            *namespaces.python_command(namespaces.NETWORK_AND_MOUNTS),
             "-m",
             Trial.__module__,
             *arguments,

@@ -119,7 +119,7 @@ def _restart_in_turn(programs: Programs) -> None:
 def _restart_all(programs: Programs) -> None:
     programs.deployment.kill()
     _call_during_fault(programs)
-    programs.deployment.launch()
+    programs.deployment.start_all_without_waiting()
 
 
 def _start_staggered(programs: Programs) -> None:

@@ -91,7 +91,7 @@ def _prepare(
     if outage.moves_go_watches:
         variables["MOVES_GO_WATCHES"] = "1"
     if outage.needs_disks:
-        deployment.give_disks()
+        deployment.attach_loop_disks()
     deployment.deploy()
     log_progress("the cluster serves")
 

@@ -85,7 +85,7 @@ class LineWrapping(unittest.TestCase):
     REWRITES = (
         # Match arms and closures in blocks.
         (r'(::\w+ =>) ("\w+"|\d+),\n', r"\1 {\n\2\n}\n"),
-        (r"\| (row\(.*\));", r"| {\n\1\n};"),
+        (r"\| (not_executed\(.*\));", r"| {\n\1\n};"),
         # Trailing commas.
         (r"(from_secs|\.range)\(([\w.=]+)\)", r"\1(\n\2,\n)"),
         (r"\((ProxyError::\w+), _\)", r"(\n\1,\n_,\n)"),

@@ -52,7 +52,7 @@ def a_client_leaks_connections(drill: Drill) -> None:
 
     cluster = drill.create_cluster(size=1)
     node = cluster.nodes[0]
-    cluster.wrappers[node] = ["prlimit", f"--nofile={OPEN_FILES_LIMIT}"]
+    cluster.command_prefixes[node] = ["prlimit", f"--nofile={OPEN_FILES_LIMIT}"]
     cluster.start_all()
 
     def used_fraction() -> float:
@@ -75,7 +75,7 @@ def a_client_leaks_connections(drill: Drill) -> None:
 
     drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
     # The soft limit is low, because the node must raise it to the hard limit at startup.
-    cluster.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * OPEN_FILES_LIMIT}"]
+    cluster.command_prefixes[node] = ["prlimit", f"--nofile=1024:{2 * OPEN_FILES_LIMIT}"]
     cluster.restart(node)
     use_up_descriptors()
     drill.check(used_fraction() < 0.5, "a higher hard limit has not helped")

@@ -32,7 +32,7 @@ def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
 @scenario("QuorateWritesBlocked", needs_root=True)
 def the_disks_of_both_followers_are_full(drill: Drill) -> None:
     cluster = drill.create_cluster()
-    disks = {node: cluster.give_disk(node) for node in cluster.nodes}
+    disks = {node: cluster.attach_loop_disk(node) for node in cluster.nodes}
     cluster.start_all()
     leader, followers = cluster.leader(), cluster.followers()
 
@@ -62,9 +62,9 @@ def _start_with_separate_wal(drill: Drill) -> tuple[DrillCluster, Node, Disk]:
     """
     cluster = drill.create_cluster()
     node = cluster.nodes[2]
-    disk = cluster.give_disk(node)
+    disk = cluster.attach_loop_disk(node)
     (drill.folder / "log").mkdir()
-    cluster.own_flags[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
+    cluster.flags_by_node[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
     cluster.start_all()
     drill.wait("another member leads", lambda: cluster.leader() is not node)
     return cluster, node, disk

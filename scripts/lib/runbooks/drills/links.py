@@ -72,7 +72,7 @@ def a_member_no_longer_exists(drill: Drill) -> None:
 def a_link_loses_packets(drill: Drill) -> None:
     cluster = drill.create_cluster(has_network=True)
     node = cluster.nodes[2]
-    cluster.own_flags[node] = {"leader-priority": 0}
+    cluster.flags_by_node[node] = {"leader-priority": 0}
     cluster.start_all()
     drill.wait("another member leads", lambda: cluster.leader() is not node)
     receiver_id = node.member_id()
@@ -94,7 +94,7 @@ def a_link_loses_packets(drill: Drill) -> None:
     # The leader's wrapper is a command prefix that runs the ping in its network namespace, which
     # stands for its machine.
     ping_placeholders = {
-        "ping": " ".join([*cluster.wrappers[cluster.leader()], "ping"]),
+        "ping": " ".join([*cluster.command_prefixes[cluster.leader()], "ping"]),
         "HOST": node.host,
     }
     drill.wait_for_output(

@@ -111,13 +111,13 @@ def a_disk_fails(drill: Drill) -> None:
     cluster = drill.create_cluster()
     node = cluster.nodes[2]
     # Puts the node's data on a loop device of its own.
-    disk = cluster.give_disk(node)
+    disk = cluster.attach_loop_disk(node)
     cluster.start_all()
     cluster.nodes[0].must_put("kept")
 
     node.process.may_exit = True
     # Simulates a power cut of the disk, after which each operation ends with an I/O error.
-    disk.cut()
+    disk.cut_power()
     drill.wait(
         "the node has exited",
         lambda: cluster.nodes[0].put("key").is_ok and node.process.has_exited(),
@@ -143,7 +143,7 @@ def a_disk_fails(drill: Drill) -> None:
 def one_member_has_another_flag(drill: Drill) -> None:
     cluster = drill.create_cluster()
     misconfigured = cluster.nodes[2]
-    cluster.own_flags[misconfigured] = {"max-txn-ops": 256}
+    cluster.flags_by_node[misconfigured] = {"max-txn-ops": 256}
     cluster.start_all()
     drill.wait(
         "the metric has the finding",
@@ -159,6 +159,6 @@ def one_member_has_another_flag(drill: Drill) -> None:
     drill.run_from_runbook("quorate status --report FILE", {"FILE": drill.folder / "report.json"})
     drill.check((drill.folder / "report.json").exists(), "there is no report")
 
-    del cluster.own_flags[misconfigured]
+    del cluster.flags_by_node[misconfigured]
     cluster.restart(misconfigured)
     drill.wait_until_healthy()

@@ -94,7 +94,7 @@ def _start_node_with_data(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
     # The cluster has one member, because a leader with a full disk may transfer its leadership.
     cluster = drill.create_cluster(size=1)
     node = cluster.nodes[0]
-    disk = cluster.give_disk(node)
+    disk = cluster.attach_loop_disk(node)
     cluster.start_all()
     for number in range(megabytes):
         node.must_put(f"junk/{number}", MEGABYTE)

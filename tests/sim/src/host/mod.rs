@@ -227,7 +227,7 @@ impl Machine {
 
         let settings = settings::node_settings(process, &self.cluster, &self.storage, &self.net)?;
         let store_format = settings.formats.store;
-        let resolver = settings.names.clone();
+        let resolver = settings.name_resolver.clone();
         // Opens the node without binding any socket.
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
         if has_left_cluster {

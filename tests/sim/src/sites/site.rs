@@ -233,7 +233,9 @@ impl Site {
 
     /// The archive and standby status that its leader reports.
     pub(super) fn status(&self) -> Copies {
-        self.leader().map(|node| node.copies()).unwrap_or_default()
+        self.leader()
+            .map(|node| node.archive_and_standby_report())
+            .unwrap_or_default()
     }
 
     /// The outcome of a command, if it was executed without an error.

@@ -10,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, header, request::Parts};
-use quorate_harness::{eventually, free_ports, quorate_path};
+use quorate_harness::{eventually, quorate_path, reserve_ports};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ struct Proxy {
 /// Starts the proxy, and returns a wrapper of `quorate` for `--binary`. The wrapper logs its
 /// arguments and moves the balancer's HTTP port, so that the proxy can listen on the original one.
 pub(super) fn plant_bugs(dir: &Path, bugs: &'static [SiteBug]) -> PathBuf {
-    let balancer = format!("127.0.0.1:{}", free_ports(1));
+    let balancer = format!("127.0.0.1:{}", reserve_ports(1));
     let script = format!(
         r#"#!/bin/bash
 echo "$@" >>"$0.log"

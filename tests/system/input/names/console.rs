@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::{
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, RangeRequest,
 };
 use quorate_browser::Browser;
-use quorate_harness::free_ports;
+use quorate_harness::reserve_ports;
 use quorate_needs::Need;
 use serde_json::json;
 
@@ -22,7 +22,7 @@ const LEASE_TTL_S: i64 = 3600;
 fn has_curl() -> bool {
     let need = Need {
         what: "curl",
-        cure: "install it",
+        how_to_get: "install it",
     };
     need.is_met(Command::new("curl").arg("--version").output().is_ok())
 }
@@ -96,7 +96,7 @@ async fn read_all_keys(node: &TestNode) -> BTreeMap<Vec<u8>, (Vec<u8>, i64)> {
 
 #[tokio::test]
 async fn commands_change_exactly_their_key() {
-    if !quorate_browser::exists() || !has_curl() {
+    if !quorate_browser::is_installed() || !has_curl() {
         return;
     }
 
@@ -233,7 +233,7 @@ async fn add_accounts(node: &TestNode, names: &[String]) {
 
 #[tokio::test]
 async fn commands_change_exactly_their_user_or_role() {
-    if !quorate_browser::exists() || !has_curl() {
+    if !quorate_browser::is_installed() || !has_curl() {
         return;
     }
 
@@ -335,7 +335,7 @@ async fn commands_change_exactly_their_user_or_role() {
 
 #[tokio::test]
 async fn commands_for_members_and_leases_can_be_pasted() {
-    if !quorate_browser::exists() {
+    if !quorate_browser::is_installed() {
         return;
     }
 
@@ -344,7 +344,7 @@ async fn commands_for_members_and_leases_can_be_pasted() {
     let browser = open_for_editing(&node, "members").await;
 
     let name = "my quorate \"$HOME\" it's";
-    let peer = format!("http://127.0.0.1:{}", free_ports(1));
+    let peer = format!("http://127.0.0.1:{}", reserve_ports(1));
     browser.press("Add a member").await;
     for (field, text) in [("name", name), ("url", &peer), ("role", "learner")] {
         browser

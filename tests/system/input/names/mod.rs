@@ -10,8 +10,8 @@ use std::process::Command;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::PutRequest;
 use quorate_harness::{
-    DEADLINE, Execute, Finished, Process, eventually, free_ports, put_request, quorate_dir,
-    quorate_path,
+    DEADLINE, Execute, Finished, Process, eventually, put_request, quorate_dir, quorate_path,
+    reserve_ports,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
@@ -31,7 +31,7 @@ impl TestNode {
         // The name is also put into the path, because the log prints paths without quotes and
         // must escape them too.
         let dir = tempfile::Builder::new().prefix(name).tempdir().unwrap();
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         let [url, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
         let mut args = vec![
             "node".to_owned(),

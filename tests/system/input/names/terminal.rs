@@ -1,6 +1,6 @@
 //! How the command line escapes names that it prints.
 
-use quorate_harness::{DEADLINE, Execute, free_ports, quorate_path};
+use quorate_harness::{DEADLINE, Execute, quorate_path, reserve_ports};
 
 use super::{SHELLS, TestNode, random_names};
 
@@ -118,7 +118,7 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
     let node = TestNode::start(first_name, &[]).await;
     let linearizable = true;
     let members = node.client.member_list(linearizable).await.unwrap().members;
-    let peer = format!("http://127.0.0.1:{}", free_ports(1));
+    let peer = format!("http://127.0.0.1:{}", reserve_ports(1));
 
     let (seed, name_count) = (1, 16);
     for name in random_names(seed, name_count) {
@@ -155,7 +155,7 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
 #[tokio::test]
 async fn commas_in_names_do_not_split_the_member_list() {
     let node = TestNode::start("dc=1,rack=2", &[]).await;
-    let peer = format!("http://127.0.0.1:{}", free_ports(1));
+    let peer = format!("http://127.0.0.1:{}", reserve_ports(1));
     let add = |name| ["member", "add", name, "--learner", "--peer-urls", &peer];
 
     // A new name with a comma is a usage error.

@@ -2,7 +2,7 @@
 //! and checks that no output contains them.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use quorate_harness::{eventually, free_ports};
+use quorate_harness::{eventually, reserve_ports};
 
 use super::{Shell, balancer_flags, member_flags};
 
@@ -123,7 +123,7 @@ fn detector_finds_a_key_in_every_encoding() {
 #[test]
 fn a_damaged_key_is_not_shown() {
     let (shell, detector) = setup_with_key();
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let node = format!("quorate node {}", member_flags("http", port));
     let url = format!("https://127.0.0.1:{port}");
     let commands = [
@@ -187,7 +187,7 @@ async fn a_damaged_key_is_not_shown_when_it_is_reloaded() {
 #[test]
 fn a_secret_in_the_place_of_a_path_is_not_shown() {
     let (shell, detector) = setup_with_key();
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let node = format!("quorate node {}", member_flags("http", port));
     let client =
         format!("quorate get k --endpoints https://127.0.0.1:{port} --cacert cert --cert cert");
@@ -231,7 +231,7 @@ fn a_password_is_not_shown() {
     // One password is not UTF-8, and the other is too long. The errors must not quote them.
     shell.write("latin1", [PASSWORD.as_bytes(), b"\xe9"].concat());
     shell.write("long", PASSWORD.repeat(200_000));
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let endpoint = format!("--endpoints 127.0.0.1:{port}");
     let web = format!("quorate web --listen 127.0.0.1:{port} {endpoint}");
 
@@ -292,7 +292,7 @@ fn a_broken_configuration_file_is_not_quoted() {
 #[test]
 fn a_password_in_a_url_is_not_shown() {
     let (shell, detector) = setup_with_key();
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let url = format!("http://me:{PASSWORD}@127.0.0.1:{port}");
     let node = format!("quorate node {}", member_flags("http", port));
     let commands = [
@@ -336,7 +336,7 @@ async fn logins_leave_no_password_in_logs_and_pages() {
             .unwrap_err();
     }
 
-    let balancer_port = free_ports(3);
+    let balancer_port = reserve_ports(3);
     let flags = format!("--seed {url} --user root:{PASSWORD} --log-level debug");
     let balancer = shell.start(
         "balancer",

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use quorate_harness::{DEADLINE, eventually, free_ports};
+use quorate_harness::{DEADLINE, eventually, reserve_ports};
 use quorate_oracle as oracle;
 use rcgen::{
     BasicConstraints, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, NameConstraints, date_time_ymd,
@@ -458,7 +458,7 @@ async fn all_programs_work_with_unusual_certificates() {
     );
 
     // Two ports for clients, two for peers, and three for the balancer.
-    let port = free_ports(7);
+    let port = reserve_ports(7);
     let url = |index: u16| format!("https://127.0.0.1:{}", port + index);
     let server_flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
     let _members = [0, 1].map(|index| {

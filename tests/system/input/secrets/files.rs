@@ -2,7 +2,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kv_tls::pem;
-use quorate_harness::free_ports;
+use quorate_harness::reserve_ports;
 
 use super::{
     Shell, balancer_flags, encode_utf16le,
@@ -121,7 +121,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
     shell
         .run("quorate certs .; cp server.pem cert; cp server-key.pem key")
         .unwrap();
-    let flags = member_flags("https", free_ports(2));
+    let flags = member_flags("https", reserve_ports(2));
     let generate_weak_key = "openssl genrsa 1024";
 
     for (flag, generate_script, cause) in [
@@ -295,7 +295,7 @@ async fn a_chain_may_be_reversed() {
         format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
     let output = shell.run(&format!(
         "timeout 60 quorate balancer {} {backend}",
-        balancer_flags(free_ports(3))
+        balancer_flags(reserve_ports(3))
     ));
     assert!(
         output
@@ -401,7 +401,7 @@ fn endless_files_are_refused() {
     shell
         .run("quorate certs .; mkdir zero; ln -s /dev/zero zero/client-ca-key.pem")
         .unwrap();
-    let port = free_ports(3);
+    let port = reserve_ports(3);
     let node = format!("node {}", member_flags("https", port));
     let tls_node = format!("{node} --cert-file server.pem --key-file server-key.pem");
     let url = format!("https://127.0.0.1:{port}");

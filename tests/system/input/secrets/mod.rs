@@ -9,7 +9,7 @@ mod passwords;
 
 use std::{path::Path, process::Command};
 
-use quorate_harness::{Execute, Process, eventually, free_ports, quorate_dir};
+use quorate_harness::{Execute, Process, eventually, quorate_dir, reserve_ports};
 use tempfile::TempDir;
 
 /// A directory in which scripts run. In them, `quorate` is the program under test.
@@ -65,7 +65,7 @@ impl Shell {
 
     /// Starts a single member with `quorate node` or etcd. Also returns its port for clients.
     fn start_member(&self, program: &str, scheme: &str, flags: &str) -> (Process, u16) {
-        let port = free_ports(2);
+        let port = reserve_ports(2);
         let command = format!("{program} {} {flags}", member_flags(scheme, port));
         (self.start(&port.to_string(), &command), port)
     }

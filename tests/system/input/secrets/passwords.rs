@@ -5,7 +5,7 @@ use std::path::Path;
 use kv_client::internals::{PasswordFile, set_password_file};
 use kv_client::{Client, Config, Credentials, LoginArgs};
 use kv_proto::etcdserverpb::RangeRequest;
-use quorate_harness::{DEADLINE, Process, eventually, free_ports};
+use quorate_harness::{DEADLINE, Process, eventually, reserve_ports};
 
 use super::{Shell, encode_utf16le, member_flags};
 
@@ -229,7 +229,7 @@ async fn running_programs_read_their_password_file_again() {
 
     // A web app, a standby and `quorate lock` all log in with the file, and keep running.
     let login = "--user app --password-file file";
-    let web = format!("127.0.0.1:{}", free_ports(1));
+    let web = format!("127.0.0.1:{}", reserve_ports(1));
     let _web = shell.start(
         "web",
         &format!("quorate web --endpoints {endpoint} {login} --listen {web}"),
@@ -300,7 +300,7 @@ async fn passwd_fails_for_a_user_who_cannot_have_a_password() {
 #[tokio::test]
 async fn a_root_password_in_the_environment_prevents_only_a_new_cluster() {
     let shell = Shell::new();
-    let port = free_ports(2);
+    let port = reserve_ports(2);
     let node = format!("quorate node {}", member_flags("http", port));
 
     for variable in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     api::errors::transport,
-    api::server::{NextMessageSize, PREFIX_BYTES, SMALL_MESSAGE_BYTES},
+    api::server::{GRPC_PREFIX_BYTES, NextMessageSize, SMALL_MESSAGE_BYTES},
     watch::WatchPriority,
 };
 
@@ -172,7 +172,7 @@ impl WatchBody {
                 None => {
                     encode_response_head(response, &mut buffer)?;
                     self.next_message_size
-                        .announce(PREFIX_BYTES + response.encoded_bytes);
+                        .announce(GRPC_PREFIX_BYTES + response.encoded_bytes);
                     self.encoded_event_count = Some(0);
                 }
                 // Encode its next events.
@@ -224,7 +224,7 @@ fn encode_response_head(response: &PendingResponse, data: &mut Vec<u8>) -> Resul
     } else {
         response.head.encoded_len()
     };
-    data.reserve(PREFIX_BYTES + copied_bytes);
+    data.reserve(GRPC_PREFIX_BYTES + copied_bytes);
 
     data.put_u8(0); // Not compressed.
     data.put_u32(length);

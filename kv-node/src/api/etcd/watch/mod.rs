@@ -118,7 +118,7 @@ async fn serve_stream(
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
         error => error,
     })?;
-    session.require_cluster_not_replaced()?;
+    session.require_cluster_not_retired()?;
 
     let feed = session.node().hub().feed();
     let feed = feed.ok_or_else(|| reject_watch(&session))?;

@@ -13,7 +13,7 @@ use crate::watch::Event;
 
 /// Size limit of a response with more than one revision, in bytes. Many clients accept no messages
 /// above 4 MiB.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const WATCH_RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A response whose events are not encoded yet.
 pub(super) struct PendingResponse {
@@ -105,7 +105,7 @@ impl ResponseSplitter {
                 .iter()
                 .map(|event| self.profile.decoded_bytes(event))
                 .sum::<usize>();
-            if count > 0 && bytes > ANSWER_BYTES_MAX {
+            if count > 0 && bytes > WATCH_RESPONSE_BYTES_MAX {
                 break;
             }
             count += revision_events.len();

@@ -71,7 +71,7 @@ enum CreateWatchError {
 
 /// The format of errors inside etcd's responses. Clients compare the whole text.
 fn format_like_grpc_go(error: &ApiError) -> String {
-    let info = error.row();
+    let info = error.info();
     format!(
         "rpc error: code = {} desc = {}",
         code_name(info.code),

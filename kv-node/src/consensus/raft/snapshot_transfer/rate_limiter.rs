@@ -72,7 +72,7 @@ impl TokenBucket {
     fn new(write_stats: &WriteStats) -> TokenBucket {
         write_stats.update_slow_threshold();
         let now = Instant::now();
-        let rate = TransferRate::new(write_stats.has_clients());
+        let rate = TransferRate::new(write_stats.has_recent_writes());
         TokenBucket {
             rate,
             credit_bytes: burst_bytes(rate),
@@ -100,7 +100,7 @@ impl TokenBucket {
         let period = PeriodStats {
             length: now - std::mem::replace(&mut self.period_start, now),
             sent_bytes: std::mem::take(&mut self.sent_bytes),
-            has_clients: write_stats.has_clients(),
+            has_clients: write_stats.has_recent_writes(),
             writes: totals.writes - before.writes,
             slow_writes: totals.slow_writes - before.slow_writes,
             written_bytes: totals.bytes - before.bytes,

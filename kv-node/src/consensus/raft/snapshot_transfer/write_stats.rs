@@ -69,7 +69,7 @@ impl WriteStats {
     }
 
     /// Whether a client has written within `IDLE_AFTER`.
-    pub(super) fn has_clients(&self) -> bool {
+    pub(super) fn has_recent_writes(&self) -> bool {
         self.0
             .lock()
             .last_write_at

@@ -201,7 +201,7 @@ impl BackupDir {
         let set_time_result = partial.set_modified(now);
         let saved_at = set_time_result.is_err().then_some(now);
         // Some mounts do not allow setting a file's time, which is not an error.
-        private::ignore_refusal(set_time_result)?;
+        private::ignore_metadata_change_denied(set_time_result)?;
 
         let entry = IndexEntry {
             name: self.choose_name(point)?,

@@ -356,7 +356,7 @@ impl PromotionAttempt {
     fn observe_source(&mut self, view: &ClusterView, now: Duration, source: SourceStatus) {
         self.is_source_exhausted = source.is_caught_up;
         let expected_fence = Role::Fenced {
-            by: view.local_id,
+            successor_id: view.local_id,
             token: self.token,
         };
 

@@ -20,7 +20,7 @@ const LOCAL_ID: u64 = 2;
 const REMOTE_ID: u64 = 1;
 const ATTEMPT_TOKEN: u32 = 7;
 const FOLLOWING_ROLE: Role = Role::Following {
-    of: REMOTE_ID,
+    source_id: REMOTE_ID,
     backup_revision: 0,
 };
 
@@ -66,17 +66,21 @@ impl TestLeader {
             "following" => view.role = FOLLOWING_ROLE,
             "seeding" => {
                 view.role = Role::Seeding {
-                    of: REMOTE_ID,
+                    source_id: REMOTE_ID,
                     backup_revision: 1000,
                 }
             }
             "fenced" => {
                 view.role = Role::Fenced {
-                    by: REMOTE_ID,
+                    successor_id: REMOTE_ID,
                     token: 1,
                 }
             }
-            "diverged" => view.role = Role::Diverged { by: REMOTE_ID },
+            "diverged" => {
+                view.role = Role::Diverged {
+                    successor_id: REMOTE_ID,
+                }
+            }
             "planned" => view.promotion = Some(Promotion::Planned(1)),
             "planned-again" => view.promotion = Some(Promotion::Planned(2)),
             "forced" => view.promotion = Some(Promotion::Forced),
@@ -121,7 +125,7 @@ impl goldenscript::Runner for TestLeader {
             "heard" => {
                 let revision = numeric_arg("source")?.map(i64::from);
                 let role = numeric_arg("fence")?.map(|token| Role::Fenced {
-                    by: LOCAL_ID,
+                    successor_id: LOCAL_ID,
                     token,
                 });
                 let stale_reason = words.first().map(|reason| (*reason).to_owned());
@@ -187,7 +191,7 @@ fn simulate_response(
         _ => {
             leader.view.revision += new_revisions;
             let role = Some(Role::Fenced {
-                by: LOCAL_ID,
+                successor_id: LOCAL_ID,
                 token: u32::from(choice),
             });
             let lag = if choice == CONDITIONAL_OR_LAGGING {
