@@ -47,8 +47,8 @@ pub struct Header {
     /// The archive has all changes up to this time, in milliseconds since 1970, once it has this
     /// segment.
     pub unix_ms: u64,
-    /// The cluster that the writer followed or was fenced by. `None` if the writer was a primary,
-    /// or if the segment ends before the writer's newest revision.
+    /// The cluster that the writer followed or was fenced by. `None` if the writer was a primary.
+    /// Releases up to 0.1.4 also omit it if the segment ends before the writer's newest revision.
     pub source: Option<Source>,
     /// Whether the payload needs a key.
     pub is_encrypted: bool,

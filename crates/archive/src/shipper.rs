@@ -191,7 +191,12 @@ impl Shipper {
             Some(changes) => (changes, false),
             None => (read_current_state(cluster).await?, true),
         };
-        let header = self.build_header(Some(head), is_gap, &changes, cluster);
+        let mut header = self.build_header(Some(head), is_gap, &changes, cluster);
+        if !changes.are_current() {
+            // Such changes have no `source`. Without one, expiry and restores would take a
+            // standby's timeline for that of a primary.
+            header.source = read_current_state(cluster).await?.source;
+        }
 
         let lineage_id = |header: &Header| header.lineage().map(|lineage| lineage.id);
         let has_new_lineage =

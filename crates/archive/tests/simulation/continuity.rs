@@ -4,7 +4,7 @@
 //! changes, and its `head` is the newest uploaded segment.
 
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
-use kv_core::{Command, Put};
+use kv_core::{Command, Put, Source, StandbyChange};
 
 use crate::{Fixture, ignore_progress, source::SourceCluster};
 
@@ -92,6 +92,26 @@ async fn restore_between_timelines_is_rejected_once_the_successor_has_written() 
             .unwrap(),
         (SUCCESSOR_TIMELINE, 4)
     );
+}
+
+#[tokio::test]
+async fn segment_of_a_backlog_shows_that_its_writer_is_not_a_primary() {
+    let seed_with_small_reads = 1;
+    let mut fixture = Fixture::new(seed_with_small_reads);
+    let mut shipper = fixture.upload_all_changes().await;
+    fixture.put_keys(20);
+    let successor_id = 8;
+    let attempt_token = 1;
+    let source = Source::fenced(successor_id, attempt_token);
+    fixture
+        .source
+        .apply(Command::Standby(StandbyChange::redirect(source)));
+
+    shipper.step(&fixture.source).await.unwrap();
+
+    let header = &shipper.head().unwrap().header;
+    assert!(header.to.revision < fixture.source.store.revision());
+    assert_eq!(header.source, Some(source));
 }
 
 #[tokio::test]
