@@ -219,10 +219,13 @@ impl RepairPeers {
                 let page = STANDARD.decode(response.page).map_err(internal_error)?;
                 fetched.add(&page.into()).map_err(internal_error)?;
 
-                // Also stop if the peer makes no progress, which would repeat the page forever.
-                let Some(next) = response.next.filter(|next| *next > start) else {
+                let Some(next) = response.next else {
                     break;
                 };
+                if next <= start {
+                    return Err(internal_error("its next page repeats the previous one"));
+                }
+
                 // Request only the revisions from `next` on.
                 spans.retain(|span| span.end > next);
                 for span in &mut spans {
