@@ -122,7 +122,7 @@ impl Settings {
         let env = Env::with_storage_options(self.memory_budget, self.formats.store);
         #[cfg(feature = "faults")]
         if self.injects_faults {
-            return crate::node::faults::Faults::default().inject_into_env(env);
+            return crate::node::faults::Faults::default().inject_into_env(env, self.memory_budget);
         }
         env
     }

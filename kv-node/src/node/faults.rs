@@ -30,7 +30,7 @@ use tower::{ServiceExt, util::BoxCloneSyncService};
 use super::env::Env;
 use crate::{
     consensus::peer::network::{Dial, Transport, TransportError},
-    data_dir::storage::{StorageError, open_log_on_disk},
+    data_dir::storage::{CacheSizes, StorageError, open_log_on_disk},
 };
 
 /// The path on the peer port.
@@ -56,7 +56,9 @@ pub struct FaultSettings {
 
 impl Faults {
     /// Wraps the peer connections and the log disk of `real`, so that they show these faults.
-    pub(crate) fn inject_into_env(&self, real: Env) -> Env {
+    /// `caches_bytes` is the total size of the node's caches.
+    pub(crate) fn inject_into_env(&self, real: Env, caches_bytes: u64) -> Env {
+        let caches = CacheSizes::from_budget(caches_bytes);
         Env {
             dial: self.wrap_dial(real.dial),
             log: {
@@ -66,7 +68,7 @@ impl Faults {
                         disk: RealDisk::new(dir).map_err(StorageError::LogDisk)?,
                         delay_ms: delay_ms.clone(),
                     };
-                    open_log_on_disk(disk, options)
+                    open_log_on_disk(disk, caches.log_options(options))
                 })
             },
             faults: Some(self.clone()),
