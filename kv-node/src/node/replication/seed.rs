@@ -207,7 +207,13 @@ pub(super) async fn copy_backup(
     let mut parts = Parts::default();
     let mut authors = backup
         .authors()
-        .flat_map(|group| group.unwrap_or_default())
+        // The data is complete without its authors, so the copy continues.
+        .flat_map(|group| {
+            group.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot copy the authors and times of some revisions");
+                Vec::new()
+            })
+        })
         .peekable();
 
     loop {
