@@ -130,38 +130,41 @@ fn lock_available_dirs(
     numbers: &BTreeSet<u32>,
 ) -> Result<Vec<AvailableDir>, DirError> {
     let mut available_dirs: Vec<AvailableDir> = Vec::new();
+    let mut open_errors = Vec::new();
     for number in numbers {
         let path = shared_dir.join(format!("{PREFIX}{number}"));
-        let opened = match DataDir::open(&path) {
-            Err(DirError::InUse(_)) => continue,
-            // A directory that cannot be opened may hold a member's data, so the node must not
-            // start empty beside it. It is skipped only if another member's directory is already
-            // locked.
-            Err(error)
-                if available_dirs
-                    .iter()
-                    .all(|subdir| subdir.active_identity().is_none()) =>
-            {
-                return Err(error);
-            }
-            opened => opened,
-        };
-
-        let loaded = opened.and_then(|dir| {
-            let identity = dir.load()?;
-            dir.check_log_owner(identity.as_ref().map(|identity| identity.node_id))?;
-            Ok(AvailableDir {
-                path,
-                dir,
-                identity,
-            })
-        });
-        match loaded {
-            Ok(available_dir) => available_dirs.push(available_dir),
-            Err(error) => tracing::warn!(%error, "skipping a data directory"),
+        match DataDir::open(&path) {
+            Ok(dir) => match load_available_dir(path, dir) {
+                Ok(available_dir) => available_dirs.push(available_dir),
+                Err(error) => tracing::warn!(%error, "skipping a data directory"),
+            },
+            Err(DirError::InUse(_)) => {}
+            Err(error) => open_errors.push(error),
         }
     }
+
+    // A directory that cannot be opened may hold a member's data, so the node must not start empty
+    // beside it. It may continue as another member.
+    let has_member = available_dirs
+        .iter()
+        .any(|subdir| subdir.active_identity().is_some());
+    for error in open_errors {
+        if !has_member {
+            return Err(error);
+        }
+        tracing::warn!(%error, "skipping a data directory");
+    }
     Ok(available_dirs)
+}
+
+fn load_available_dir(path: PathBuf, dir: DataDir) -> Result<AvailableDir, DirError> {
+    let identity = dir.load()?;
+    dir.check_log_owner(identity.as_ref().map(|identity| identity.node_id))?;
+    Ok(AvailableDir {
+        path,
+        dir,
+        identity,
+    })
 }
 
 /// The index of the subdirectory whose member this node takes over; the first one in case of a tie.
@@ -377,6 +380,22 @@ mod tests {
             "a damaged directory is skipped"
         );
         drop(second);
+    }
+
+    #[test]
+    fn dir_that_cannot_be_opened_is_skipped_only_for_that_of_a_member() {
+        for (broken_name, member_name) in [("node-1", "node-2"), ("node-2", "node-1")] {
+            let shared_dir = tempfile::tempdir().unwrap();
+            // A directory in place of the lock file cannot be opened for writing.
+            fs::create_dir_all(shared_dir.path().join(broken_name).join("LOCK")).unwrap();
+            assert!(acquire(shared_dir.path()).is_err());
+
+            let member_dir = DataDir::open(&shared_dir.path().join(member_name)).unwrap();
+            member_dir.save(&Identity::new(1)).unwrap();
+            drop(member_dir);
+
+            assert_eq!(dir_name(&acquire(shared_dir.path()).unwrap()), member_name);
+        }
     }
 
     #[test]
