@@ -102,10 +102,10 @@ use startup::running;
 /// Internals for the simulation and this crate's integration tests. They change without notice.
 #[doc(hidden)]
 pub mod internals {
-    // `PortLimits` are the limits that all ports of one kind share. `Formats` are the newest versions
-    // that a release sends and stores. `Attempt` is the result of one try to propose a command.
-    // `ArchiveAndStandbyOptions` configures the archive and standby replication, and `Upstream` is the value of
-    // `--standby-of`.
+    // `PortLimits` are the limits that all ports of one kind share. `Formats` are the newest
+    // versions that a release sends and stores. `Attempt` is the result of one try to propose a
+    // command. `ArchiveAndStandbyOptions` configures the archive and standby replication, and
+    // `Upstream` is the value of `--standby-of`.
     pub use crate::{
         api::{
             errors::ApiError,

@@ -61,8 +61,8 @@ impl Files {
     /// Serves a file. In place of a folder, that is its `index.html`.
     ///
     /// # Errors
-    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::FileMethodNotAllowed`] for methods
-    /// other than GET and HEAD.
+    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::FileMethodNotAllowed`] for
+    /// methods other than GET and HEAD.
     pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, ProxyError> {
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ProxyError::FileMethodNotAllowed);

@@ -112,8 +112,8 @@ impl State {
         Response::LeaseExpire { expired }
     }
 
-    /// Revokes those of the leases that have no key written after the revision `key_revision_max`. With
-    /// `None`, revokes only those that have no keys. The response has the form of an expiry,
+    /// Revokes those of the leases that have no key written after the revision `key_revision_max`.
+    /// With `None`, revokes only those that have no keys. The response has the form of an expiry,
     /// because `Response` has no variant for a bulk revocation.
     pub(crate) fn revoke_leases<V: Values>(
         &mut self,

@@ -21,8 +21,8 @@ pub(crate) const UNCOMPRESSED_FORMAT: u32 = 3;
 /// The keys and records of format 3, with sled alone as the engine.
 pub(crate) const SLED_FORMAT: u32 = 2;
 
-/// Whether a store has the newest format, `NEWEST_FORMAT`, and may therefore contain what release 0.1.1
-/// cannot read. Otherwise it is written in `UNCOMPRESSED_FORMAT`. Clones share the flag.
+/// Whether a store has the newest format, `NEWEST_FORMAT`, and may therefore contain what release
+/// 0.1.1 cannot read. Otherwise it is written in `UNCOMPRESSED_FORMAT`. Clones share the flag.
 #[derive(Debug, Clone)]
 pub(crate) struct StoreFormat(Arc<AtomicBool>);
 

@@ -143,9 +143,9 @@ impl Node {
         let applied = self.store().applied()?.index;
         let mut log = log_terms(self.inner.peer_logs.history())?.truncate_to(applied)?;
 
-        // Release 0.1.4 could drop `SHORT_SUMMARY_TERMS_MAX` terms from the middle of the list. The term before
-        // such a gap would seem to include the entries of the dropped terms, so keep only the terms
-        // after the last gap.
+        // Release 0.1.4 could drop `SHORT_SUMMARY_TERMS_MAX` terms from the middle of the list. The
+        // term before such a gap would seem to include the entries of the dropped terms, so keep
+        // only the terms after the last gap.
         let last_before_gap = log
             .terms
             .windows(2)

@@ -49,8 +49,8 @@ pub(crate) struct Accounts {
 #[derive(Default)]
 struct AccountsState {
     by_name: BTreeMap<String, AccountEntry>,
-    /// The version at the last call of `record_users_replaced`, which has nothing to do until the version
-    /// changes. `None` before the first call, and after any auth command.
+    /// The version at the last call of `record_users_replaced`, which has nothing to do until the
+    /// version changes. `None` before the first call, and after any auth command.
     version_at_last_replacement: Option<AuthVersion>,
 }
 

@@ -188,7 +188,8 @@ impl Http2Pool {
         }
     }
 
-    /// Gives the backend [`SILENCE_GRACE`] to answer the ping that [`Self::ping_and_close_silent`] sends.
+    /// Gives the backend [`SILENCE_GRACE`] to answer the ping that [`Self::ping_and_close_silent`]
+    /// sends.
     #[must_use]
     pub(crate) fn with_silence_grace(mut self) -> Self {
         self.pings.probe_timeout = SILENCE_GRACE;

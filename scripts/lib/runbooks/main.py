@@ -24,7 +24,7 @@ from launcher.verdict import Verdict, exit_code, table
 
 from . import book, drills
 from .book import Runbook
-from .catalog import UNTESTABLE_RUNBOOKS, SCENARIOS, Scenario
+from .catalog import SCENARIOS, UNTESTABLE_RUNBOOKS, Scenario
 from .drill import Drill
 
 

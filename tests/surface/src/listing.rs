@@ -14,8 +14,8 @@ use crate::folding::{Entries, format_entries, parse_entries};
 use crate::kind::Kind;
 use crate::shapes;
 
-/// If this variable is set, [`check_against_listings`] writes the listing that it names: [`UNRELEASED`], or the
-/// number of a release.
+/// If this variable is set, [`check_against_listings`] writes the listing that it names:
+/// [`UNRELEASED`], or the number of a release.
 const WRITE_VARIABLE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
 

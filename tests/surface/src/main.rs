@@ -2,8 +2,8 @@
 //! `scripts/lint-rustc` has written during `scripts/test build`.
 //!
 //! The *listings* are checked-in files with the public items of each release, and the additions
-//! since; `check_against_listings` fails if the current entries differ from them. A *shape* is an entry with all
-//! members of an exhaustive type, or the required members of a trait.
+//! since; `check_against_listings` fails if the current entries differ from them. A *shape* is an
+//! entry with all members of an exhaustive type, or the required members of a trait.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

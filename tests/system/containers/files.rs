@@ -1,7 +1,7 @@
 //! Rules that every Compose file follows. These tests start no containers.
 //!
-//! A `Need` is a prerequisite of a test, and its `how_to_get` says how to provide it. If it is not met,
-//! the test is reported as skipped.
+//! A `Need` is a prerequisite of a test, and its `how_to_get` says how to provide it. If it is not
+//! met, the test is reported as skipped.
 
 use std::path::Path;
 use std::process::Command;

@@ -124,8 +124,8 @@ pub(super) fn read_value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The path with N in place of each number, as in a [`FaultPoint`](quorate_harness::Point). A number
-/// begins with a decimal digit, and may continue with hexadecimal ones.
+/// The path with N in place of each number, as in a [`FaultPoint`](quorate_harness::Point). A
+/// number begins with a decimal digit, and may continue with hexadecimal ones.
 pub(super) fn file_kind(path: &Path) -> String {
     let mut kind = String::new();
     let mut is_number = false;

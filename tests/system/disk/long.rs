@@ -1,7 +1,7 @@
 //! The full disk sweep: runs all cases, and prints a line for each and a summary.
 //!
-//! A case either corrupts a file, or injects a fault at a `FaultPoint`: the nth operation of one kind on
-//! one kind of file, during a `Phase` of the node's activity such as its start.
+//! A case either corrupts a file, or injects a fault at a `FaultPoint`: the nth operation of one
+//! kind on one kind of file, during a `Phase` of the node's activity such as its start.
 //! `sweep_env_var("X")` reads the variable `QUORATE_SWEEP_X`.
 
 use std::cell::RefCell;

@@ -4,8 +4,8 @@
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
 //!
-//! `quorate_surface::check_against_listings` compares the collected fields with the checked-in listing of released
-//! and added fields, so that none disappears unnoticed.
+//! `quorate_surface::check_against_listings` compares the collected fields with the checked-in
+//! listing of released and added fields, so that none disappears unnoticed.
 
 use quorate_harness::DEADLINE;
 use quorate_surface::{Entries, Kind};

@@ -30,8 +30,8 @@
 //! | `unloaded` | a store whose key index cannot be built at startup |
 //!
 //! `store.live()` is the store's current data: its engine, key index and caches. The *scrub* is a
-//! background scan that verifies checksums. `was_verification_requested` tells whether an earlier run has asked
-//! for a full verification at this start.
+//! background scan that verifies checksums. `was_verification_requested` tells whether an earlier
+//! run has asked for a full verification at this start.
 
 mod blocks;
 mod non_blocks;

@@ -4,8 +4,8 @@
 //! checksums, a start may give other keys, but never other revisions.
 //!
 //! The saved index is a stored copy of the key index. `LoadMode::Quick` starts from it, while
-//! `LoadMode::Full` reads all blocks of records. `Key::SweptRevisions` lists the revisions that were swept
-//! (removed after a compaction) since it was saved.
+//! `LoadMode::Full` reads all blocks of records. `Key::SweptRevisions` lists the revisions that
+//! were swept (removed after a compaction) since it was saved.
 
 use std::{ops::Bound, sync::LazyLock};
 

@@ -103,8 +103,8 @@ impl GatePolicy for StartupGatePolicy {
     }
 }
 
-/// `Answer` is for calls that need not wait, `PassThrough` for those that the client retries after an
-/// error, and `RejectAfter` makes the client try another member.
+/// `Answer` is for calls that need not wait, `PassThrough` for those that the client retries after
+/// an error, and `RejectAfter` makes the client try another member.
 fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
     let requirement = Requirement::for_request(path, headers);
     let policy = HoldPolicy::new(method_of_path(path), headers);

@@ -1,8 +1,8 @@
 //! etcd's Maintenance service: status, alarms, hashes, backups and leadership transfers.
 //!
-//! Hashes, backups and defragmentation must also work on a full disk. They first call `release_reserve_if_disk_full`,
-//! which then releases the disk space that the node has set aside, and waits until the store writes
-//! again.
+//! Hashes, backups and defragmentation must also work on a full disk. They first call
+//! `release_reserve_if_disk_full`, which then releases the disk space that the node has set aside,
+//! and waits until the store writes again.
 
 use std::{
     sync::{

@@ -223,8 +223,9 @@ impl Api {
         })
     }
 
-    /// Like [`Api::wait_until_leaderless_or_superseded`], and also once this node no longer stores what its leader
-    /// commits. Such a node can still renew leases, but its watches would miss changes.
+    /// Like [`Api::wait_until_leaderless_or_superseded`], and also once this node no longer stores
+    /// what its leader commits. Such a node can still renew leases, but its watches would miss
+    /// changes.
     pub(in crate::api) fn wait_until_missing_changes(
         &self,
         grace: Duration,

@@ -27,8 +27,8 @@ impl Api {
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
         }
-        // `ExtendedNearExpiry` means that less than half of the token's lifetime was left. The other
-        // members must then learn of the extension before the client's next call.
+        // `ExtendedNearExpiry` means that less than half of the token's lifetime was left. The
+        // other members must then learn of the extension before the client's next call.
         if let TokenStatus::Valid(_, LifetimeChange::ExtendedNearExpiry) = status {
             Box::pin(self.node().wait_until_tokens_shared()).await;
         }

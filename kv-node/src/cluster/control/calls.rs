@@ -110,8 +110,8 @@ impl CallRegistry {
             move |state, call: RequestWithLogSummary<Req>| {
                 let checked = match call.log {
                     Some(log) => history.check_for_fork(&log),
-                    // A caller that runs an earlier release, or has not opened its log yet, sends no
-                    // summary.
+                    // A caller that runs an earlier release, or has not opened its log yet, sends
+                    // no summary.
                     None => Ok(()),
                 };
                 let response = checked.map(|()| handle(state, call.request));

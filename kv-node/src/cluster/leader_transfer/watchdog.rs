@@ -19,7 +19,8 @@ use crate::consensus::health::{
     limits,
 };
 
-/// How often [`limits::PRIORITY_STABLE_TICKS`] doubles at most, if the leadership keeps coming back.
+/// How often [`limits::PRIORITY_STABLE_TICKS`] doubles at most, if the leadership keeps coming
+/// back.
 const STABLE_DOUBLINGS_MAX: u32 = 6;
 
 /// The kinds of connectivity checks. While a fault lasts, the first three follow each other.
@@ -326,8 +327,8 @@ impl Watchdog {
 
     /// Whether there is a fault so recent that the checks may still lead to a transfer.
     pub(super) fn expects_transfer(&self) -> bool {
-        // The countdown starts at `EXPIRY_DELAY_INTERVAL_TICKS` when a new fault appears, so this holds
-        // for the first `EXPIRY_DELAY_TICKS` ticks.
+        // The countdown starts at `EXPIRY_DELAY_INTERVAL_TICKS` when a new fault appears, so this
+        // holds for the first `EXPIRY_DELAY_TICKS` ticks.
         let is_recent = self.expiry_cooldown_ticks
             > limits::EXPIRY_DELAY_INTERVAL_TICKS - limits::EXPIRY_DELAY_TICKS;
         is_recent && !self.faulty_voters().is_empty()

@@ -1,7 +1,7 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! A `Bearer` is the user that a token was issued to. `NoSigningKey` is the error of a node that has
-//! no key to sign with.
+//! A `Bearer` is the user that a token was issued to. `NoSigningKey` is the error of a node that
+//! has no key to sign with.
 
 mod keys;
 
