@@ -256,7 +256,7 @@ the last change.";
 
 const DEL_HELP: &str = "\
 Prints the number of deleted keys. An empty KEY with --prefix or --from-key selects all keys: del then warns, and \
-in a terminal asks first.";
+in a terminal waits 4 seconds unless you pass --yes.";
 
 pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
 
