@@ -167,11 +167,11 @@ mod tests {
             assert_eq!(error, "nested deeper than 64 levels");
         }
 
-        // The depth is reset after an error.
-        assert!(
-            decode_on_small_stack::<Op>(encode_nested(&prefix, NESTING_MAX - 1, &leaf_bytes))
-                .is_ok()
-        );
+        // An error resets the depth. It is counted per thread, so both inputs use this one.
+        let too_deep = encode_nested(&prefix, NESTING_MAX, &leaf_bytes);
+        assert!(decode_limited::<Op>(&too_deep, ENCODED_BYTES_MAX).is_err());
+        let deepest = encode_nested(&prefix, NESTING_MAX - 1, &leaf_bytes);
+        assert!(decode_limited::<Op>(&deepest, ENCODED_BYTES_MAX).is_ok());
     }
 
     #[test]
