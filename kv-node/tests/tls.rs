@@ -44,6 +44,7 @@ fn server_files(identity: &CertAndKey, trusted_ca: Option<PathBuf>) -> ServerFil
         cert: identity.cert.clone(),
         key: identity.key.clone(),
         trusted_ca,
+        // Any name in a trusted certificate is accepted.
         allowed: Allowed::default(),
         protocols: Protocols::default(),
         flags: FLAG_NAMES,
@@ -225,6 +226,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     let peer_port = port_of(&peers[0]);
     let join = Bootstrap::Dynamic {
         join: vec![format!("https://localhost:{peer_port}")],
+        // Without `--bootstrap-expect`, the node only joins an existing cluster.
         expect: None,
     };
     let metrics_address = free_address();

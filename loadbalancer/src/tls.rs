@@ -134,6 +134,7 @@ impl TlsArgs {
             insecure_skip_verify: false,
             flags: BACKEND_FLAGS,
         };
+        // Unlike `load`, this rejects a certificate with a common name.
         ClientTls::load_for_proxy(files).map(Some)
     }
 

@@ -74,6 +74,7 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
         layer.event_format(json::JsonFormat).boxed()
     } else {
         layer
+            // `LogFields` escapes control characters.
             .fmt_fields(LogFields)
             .with_ansi(log.are_all_terminals())
             .boxed()

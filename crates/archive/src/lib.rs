@@ -96,6 +96,7 @@ pub use timeline::{Span, Timeline};
 #[doc(hidden)]
 pub mod internals {
     pub use crate::audit::{AuditResult, Auditor};
+    // Makes an archive use another object store, such as that of a simulation.
     pub use crate::bucket::replace_store;
     pub use crate::parent::ParentHistory;
     // Earlier timelines that a restore, recovery or rollback has abandoned, but that may also have

@@ -26,6 +26,7 @@ pub(crate) fn detect_capabilities() -> (Capabilities, Vec<String>) {
 
     let capabilities = Capabilities {
         partitioning: if network_support.is_ok() {
+            // Packets from one node to another can be dropped.
             PartitionSupport::Packets
         } else {
             PartitionSupport::Unsupported

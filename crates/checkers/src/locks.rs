@@ -50,6 +50,7 @@ pub(crate) fn check(
             && let Some(explanation) =
                 find_queue_violation(lock, holds, key_index, revision_times, replay)
         {
+            // The verdict is undecided if another order of the operations might be valid.
             replay.violation_verdict(explanation)
         } else {
             Verdict::Ok

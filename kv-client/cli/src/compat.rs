@@ -50,7 +50,8 @@ macro_rules! define_conversions {
     };
 }
 
-// A `Basic` variant wraps the subcommands that the public type has.
+// A `Basic` variant wraps the subcommands that the public type has. `RevOrTime` extends the public
+// arguments with a time that was given for `--rev`.
 define_conversions! {
     [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
     [Put(args)]
@@ -199,6 +200,7 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
 /// The exit code. The reason has been printed.
 pub fn client(global: &mut GlobalArgs) -> Result<Client, Exit> {
     let mut all_flags = with_default_flags(global.clone());
+    // Uses `--endpoints` as given, without resolving them from other flags.
     let client = all_flags.client_at_endpoints();
     // The caller keeps the password that was typed.
     *global = all_flags.released;

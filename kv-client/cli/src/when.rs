@@ -65,6 +65,7 @@ impl<A: FromArgMatches> FromArgMatches for RevOrTime<A> {
 fn accept_time(command: Command) -> Command {
     command.mut_arg(REV_ARG_ID, |rev| {
         let help = with_time_help(rev.get_help().cloned().unwrap_or_default());
+        // `parse_allowing_zero` reads a time, or a revision that may be 0.
         rev.value_parser(move |text: &str| parse_allowing_zero(text).map(revision_or_zero))
             .help(help)
     })

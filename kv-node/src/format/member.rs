@@ -40,6 +40,7 @@ impl WireForm<Member> for MemberV1 {
             role,
             claim,
             zone,
+            // These two are set only after `member update` has replaced the peer URLs.
             advertised_peer_urls,
             former_peer_urls,
             // Whether the member's log conflicts with the cluster's history.

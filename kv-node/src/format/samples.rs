@@ -159,6 +159,7 @@ pub(crate) const SOURCE: Source = Source {
 
 fn standby_changes() -> Vec<StandbyChange> {
     let revision = |main, sub| Revision { main, sub };
+    // A batch of data that a standby has copied from its source.
     let copied = Copied {
         records: vec![
             (revision(4, 0), Record::Put(key_value())),
@@ -482,6 +483,7 @@ pub(crate) fn member() -> Member {
 /// A membership that is written in version 1: a joint configuration with a learner, and members of
 /// every role, with and without a zone.
 pub(crate) fn membership() -> Membership<u64, Member> {
+    // A `Joined` member becomes a voter if the cluster needs another one.
     let roles = every_variant!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
 
     let mut nodes = BTreeMap::<u64, Member>::new();

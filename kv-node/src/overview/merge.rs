@@ -30,7 +30,7 @@ pub(super) const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
 const DUPLICATE_EVENT_WINDOW_MS: u64 = 5_000;
 /// Shorter silences are reported without their duration, in milliseconds.
 const SILENT_MS_MIN: u64 = 1_000;
-/// Number of events in the timeline.
+/// Number of events in the timeline, which here is the list of the cluster's recent events.
 const EVENTS_MAX: usize = 60;
 
 /// Everything that the reporting member knows.
@@ -468,6 +468,7 @@ fn load_between(current: &StateResponse, previous: &StateResponse) -> Option<Loa
         return None;
     }
 
+    // `writes` and `reads` are latency histograms, with a request count for each bucket.
     let bucket_deltas = |current: &[u64], previous: &[u64]| -> Vec<u64> {
         let previous = previous.iter().copied().chain(std::iter::repeat(0));
         current

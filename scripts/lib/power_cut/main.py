@@ -40,6 +40,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     namespaces.require_root("power cuts need root, to mount ext4 on loop devices")
     namespaces.enter(["--mount"])
 
+    # The binary that the scripts in scripts/chaos run, which may be unoptimized.
     program = binaries.quorate_for_chaos()
     out = report.create_folder(args.out, "power-cut", args.seed)
     print(f"power-cut: {args.rounds} cuts of {program}, seed {args.seed}", flush=True)
@@ -53,6 +54,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
         raise error_type(f"after {counts.cuts} cuts, {failure}") from None
     finally:
         report.figures = {"seed": args.seed, **asdict(counts)}
+        # A store has two copies of its index, and restores a damaged one from the other.
         report.summary = [
             (
                 f"Cuts: {counts.cuts}, of which {counts.cuts_of_single_nodes} on a single node "

@@ -56,6 +56,7 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
 
     system.balancer.start_or_restart();
     browser.wait_for_text("Ada is registered").await;
+    // Unlike `browser`, `system.browser()` is a plain HTTP client of the site.
     assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
 
     // The previous page must list the name, but not show the confirmation.

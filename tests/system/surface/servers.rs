@@ -183,6 +183,7 @@ impl Node {
         let web_args = format!(
             "web --listen {web_address} --endpoints {node} --console http://{node}/console/"
         );
+        // `--web-routes` routes requests to services by the paths that they announce.
         let balancer_args = format!(
             "balancer --seed {node} --web-seed {web_address} --web-routes --check-timeout 60s \
              --listen-client {kv_address} --listen-http {http_address} --listen-stats {stats_address}"

@@ -20,6 +20,7 @@ fn generate_and_check(operations: usize) {
         sets: operations as u64 / 2_000,
         failed_per_mille: 5,
         unknown_per_mille: 5,
+        // No locks, leases, reads of old states or resumed watches.
         uses_advanced_requests: false,
         ..Plan::new(seed)
     };

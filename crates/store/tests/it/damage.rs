@@ -90,6 +90,7 @@ fn flipped_bits_are_found_or_harmless() {
     {
         let store = Store::open(&intact_dir, options()).expect("opens");
         apply_generated_log(&store, ENTRIES * 3 / 4, BATCH_SIZE);
+        // Write the index of keys to disk, so that flips can hit it too.
         assert!(store.save_index().expect("saves"));
         apply_generated_log(&store, ENTRIES, BATCH_SIZE);
         sweep(&store);

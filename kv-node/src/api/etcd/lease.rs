@@ -284,6 +284,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let session = self.api.session(&request);
+        // Whether the client uses etcd's `WithRequireLeader`.
         let needs_leader = needs_leader(request.metadata());
         if needs_leader {
             self.api.require_leader().await?;

@@ -41,7 +41,7 @@ impl Routes {
         self.by_path.values()
     }
 
-    /// The method at a path, which is given without the common prefix.
+    /// The method at a path, which is given without the prefix `/v3/` or `/v3beta/`.
     pub(super) fn get(&self, path: &str) -> Option<&MethodDescriptor> {
         self.by_path.get(path)
     }

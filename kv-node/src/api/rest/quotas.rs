@@ -59,12 +59,14 @@ async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
     session
         .retry_while_leaderless(|| session.read_barrier())
         .await?;
+    // Any authenticated user may ask.
     session
         .authorize_action("quota_list", AccessRequest::User)
         .await?;
     let caller = session.caller().await?;
 
     let node = session.node();
+    // `run_scan` runs a read of many keys once it is this client's turn.
     let mut statuses = session
         .run_scan(|| node.store().with_state(quota_statuses))
         .await;

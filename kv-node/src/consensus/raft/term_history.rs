@@ -255,6 +255,7 @@ impl TermHistory {
                 ..TermRecord::new(term, first)
             });
         }
+        // The summary also covers the entries that this leader has yet to append.
         log.last = LogSummary::OPEN_ENDED;
         Some(log.shortened())
     }

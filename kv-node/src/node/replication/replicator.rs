@@ -392,6 +392,7 @@ impl<'a> Replicator<'a> {
         // if the lineage is unchanged.
         let must_set_has_followed =
             current_config.history.is_some() && !current_config.has_followed;
+        // `can_amend_config` is false until all members support the replicated configuration.
         if let Role::Fenced { successor_id, .. } = role {
             node.apply_standby_change(
                 term,
@@ -567,7 +568,8 @@ impl<'a> Replicator<'a> {
     }
 
     /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's
-    /// primary term.
+    /// primary term, the period in which it is the primary, so that a delayed fence cannot stop a
+    /// later one. `token` identifies this attempt at a promotion.
     pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
         let primary_term = self.source_lineage.as_ref().map(Lineage::primary_term);
         self.upstream

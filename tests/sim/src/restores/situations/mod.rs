@@ -89,6 +89,7 @@ impl World {
     /// that machine.
     fn configure_as_copy(&self, host: Host, original: Host) {
         let peer_flags = if self.chance_percent(50) {
+            // The flags of a member that joins the existing cluster.
             let is_founder = false;
             self.setup.flags(is_founder)
         } else {
