@@ -93,6 +93,7 @@ function parseEntry(kv) {
   const fields = parseFields(base64ToBytes(kv.value));
 
   const commonFields = { id: `${kv.key} ${kv.mod_revision}`, key, service, lease: kv.lease ?? null };
+  // `fromBytes` keeps invalid bytes as lone surrogates, which `isUtf8` looks for.
   const error = isUtf8(key) ? validationError(service, instanceParts.length > 0, fields) : "The key must be UTF-8.";
   if (error) return { ...commonFields, error };
 

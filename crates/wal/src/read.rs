@@ -80,7 +80,8 @@ impl ReadPlan {
         Ok(plan)
     }
 
-    /// Reads what is on disk.
+    /// Reads what is on disk. `log_id` is part of every checksum, so that the records of another
+    /// node's log are rejected.
     pub(crate) fn execute(self, log_id: u64) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::with_capacity(self.on_disk.len() + self.cached.len());
         let mut rest = &self.on_disk[..];

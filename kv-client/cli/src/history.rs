@@ -61,6 +61,7 @@ pub(crate) struct HistoryArgs {
 
 impl Session {
     pub(crate) async fn history(&self, args: &HistoryArgs) -> CommandResult {
+        // Rejects `-w fields` and `-w protobuf`.
         self.check_report_format()?;
         let history = self.fetch_history(args).await?;
 

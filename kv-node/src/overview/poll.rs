@@ -254,6 +254,7 @@ impl Overview {
         PollResults {
             cluster_id: node.identity().cluster_id,
             local_id: node.identity().member_id,
+            // This timeline is the list of recent cluster events, not a part of an archive.
             at_unix_ms: node.instruments().timeline().now_ms(),
             members: members.collect(),
             alarms: alarms.collect(),

@@ -550,6 +550,7 @@ async fn response_timeout_returns_504_without_a_retry() {
         .header("host", "a")
         .body(full_body("x"))
         .unwrap();
+    // Once the request has reached the app, this advances the clock by `RESPONSE_TIMEOUT`.
     let (response, body) = fixture.send_and_time_out(&app, request).await;
 
     assert_eq!(response.status(), 504);

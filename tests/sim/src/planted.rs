@@ -15,6 +15,7 @@ use crate::process::ChildRun;
 /// # Errors
 /// If there is no mistake with this name.
 pub(crate) fn find_mistake(name: &str) -> anyhow::Result<Mistake> {
+    // The multi-site mistakes are in the archive and in failover, and need several clusters.
     let mut all = MISTAKES
         .into_iter()
         .chain(quorate_planted::MULTI_SITE_MISTAKES);

@@ -269,6 +269,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
 
 #[tokio::test]
 async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
+    // The nodes find each other with `--join`, and bootstrap once this many have started.
     let initial_size = 3;
     let fixture = ForkFixture::start(Launcher::new(3).joining(initial_size)).await;
     let mut fork = ForkedCluster::create_with_intact_member_stopped(fixture).await;

@@ -103,6 +103,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     let mut node = start_node(
         dir.path(),
         port,
+        // The node refuses etcd's `--force-new-cluster`, which makes it exit.
         "--logger zap --log-outputs missing/etcd.log --force-new-cluster",
     );
     assert_eq!(node.wait_for_exit(DEADLINE).await.code(), Some(2));

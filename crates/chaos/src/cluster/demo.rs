@@ -138,6 +138,7 @@ impl Demo {
         );
 
         let port = self.first_guest_port + PORTS_PER_GUEST * guest_count;
+        // Records the guest, so that the demo can remove it at its next start if this run cannot.
         let name = guest_list::register(&self.dir)?;
         let [client_url, peer_url] =
             [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));

@@ -91,6 +91,7 @@ impl DemoChild {
         let found = list_processes()
             .into_iter()
             .find(|process| self.matches_process(process));
+        // A `HarnessError` makes a check undecided, instead of counting as a violation.
         found.with_context(|| {
             HarnessError(match self {
                 DemoChild::Node(dir) => format!(

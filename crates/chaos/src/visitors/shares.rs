@@ -76,6 +76,7 @@ pub(super) async fn measure(
     // The balancer has a round-robin rotation for each path, and no other client requests this one.
     // The response, "Page not found", does not depend on the store.
     let unused_path = home_url.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
+    // `ticket` is the idempotency key of a form submission.
     let form_url = home_url.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
     let mut pages_by_host: BTreeMap<String, u64> =
         hosts.iter().map(|host| (host.clone(), 0)).collect();

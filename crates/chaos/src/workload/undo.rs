@@ -18,6 +18,7 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
             Outcome::Ok(response) => Ok(response),
             Outcome::Failed(error) => bail!("{error}"),
             Outcome::Unknown(error) => {
+                // A `HarnessError` makes the check undecided, instead of counting as a violation.
                 bail!(HarnessError(format!("the outcome is unknown: {error}")))
             }
         }
@@ -50,6 +51,8 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
 /// the equivalent ordinary write.
 async fn undo(client: &Client, revision: u64, reply: Reply) -> anyhow::Result<Outcome> {
     let force = false;
+    // With the revision of a preview, the undo would change nothing if the key had been written
+    // since.
     let previewed_revision = None;
     match client
         .rewrite(

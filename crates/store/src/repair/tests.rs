@@ -408,6 +408,7 @@ proptest! {
     #[test]
     fn malformed_page_never_panics(payload in prop::collection::vec(0..4_u8, 0..60)) {
         let mut peer_records = RepairRecords::default();
+        // `seal` adds a valid version and checksum, so that the payload gets decoded.
         let _ = peer_records.add(&codec::seal(b"records", &payload));
         prop_assert_eq!(peer_records.record_heads(Revision::default()..crate::walk::REVISION_END).count(), peer_records.count());
     }

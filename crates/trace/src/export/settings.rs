@@ -291,6 +291,7 @@ fn read_tls_files(variables: &EnvReader) -> ClientFiles {
     };
     ClientFiles {
         ca: read_path("CERTIFICATE"),
+        // No further restriction of which trusted certificates are accepted.
         allowed: Allowed::default(),
         cert: read_path("CLIENT_CERTIFICATE"),
         key: read_path("CLIENT_KEY"),

@@ -72,6 +72,7 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         );
         return Err(Problem::bad_request("bad_body", message));
     }
+    // All members must support the feature. If they seem not to, they are polled again first.
     if !session
         .node()
         .may_use_after_poll(Feature::BulkRevocation)

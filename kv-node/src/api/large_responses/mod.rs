@@ -69,6 +69,7 @@ impl FairSemaphore {
     }
 
     async fn acquire(&self, source: Source) -> FairPermit {
+        // All IPv6 addresses in one /64 network count as one host.
         let client = source.normalized();
         let peer = Source {
             client: None,

@@ -16,8 +16,7 @@ use super::limits;
 pub(crate) struct ServingState {
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
-    /// Like `leaderless`, but unanswered_and_longest_secs at least as long as it would with the
-    /// default election timeout.
+    /// Like `leaderless`, but waits at least as long as it would with the default election timeout.
     pub(crate) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,

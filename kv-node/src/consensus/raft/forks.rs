@@ -74,6 +74,8 @@ pub(crate) enum SurveyResponse {
 /// The latest reports of the other members. Clones share them.
 #[derive(Clone)]
 pub(crate) struct PeerLogs {
+    /// The terms of this node's log. Its `summary` has only the latest ones, and its `full_summary`
+    /// all that it remembers.
     history: TermHistory,
     election_timeout: Duration,
     state: Arc<Mutex<SurveyState>>,

@@ -103,6 +103,8 @@ impl Cluster for ChangeSource<'_> {
 
     fn may_stop_encrypting(&self) -> bool {
         test_only_bug!("leader-without-key-uploads" => return true);
+        // Either this node has `--encrypt-to none`, or the cluster has recorded that an operator
+        // disabled encryption.
         self.options.stops_encrypting || self.node.cluster_config().has_stopped_encrypting
     }
 }

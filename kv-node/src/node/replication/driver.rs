@@ -147,6 +147,7 @@ impl FailoverDriver<'_> {
             has_fallback: cluster_config
                 .fallback
                 .is_some_and(|fallback| fallback >= compacted),
+            // A forced promotion has begun a new lineage, and now only has to be finished.
             is_forcing: cluster_config.is_forcing,
         }
     }
@@ -300,6 +301,8 @@ impl FailoverDriver<'_> {
                     .await
                     .map(|source_status| Some(Event::Replicated(source_status)));
             }
+            // `token` identifies this attempt to take over. A conditional fence applies only if the
+            // source is still in the same term as primary.
             (Action::Fence { token }, Some(replicator)) => {
                 return replicator
                     .fence(*token)

@@ -98,6 +98,7 @@ async fn fetch_remote_primary(
                 is_rolled_back: evidence == Some(Evidence::Contradicts),
             }))
         }
+        // A refusal, such as for wrong credentials, is permanent, unlike an outage.
         Err(error) if error.is_refusal() => Err(error.into()),
         // An unreachable cluster is no error, because it may be gone permanently.
         _ => Ok(None),

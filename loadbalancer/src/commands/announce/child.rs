@@ -29,6 +29,7 @@ const WITHHELD_VARIABLES: [&str; 4] = [
     "ETCDCTL_USER",
     "ETCDCTL_PASSWORD",
     "ETCDCTL_PASSWORD_FILE",
+    // Makes a Quorate process stop when its standard input is closed.
     EXIT_WITH_PARENT,
 ];
 /// How long the command's remaining processes have between SIGTERM and SIGKILL.

@@ -33,6 +33,7 @@ def leak_connection(drill: Drill, port: int, path: str) -> socket.socket:
 
 
 def check_leaking_client_is_listed(drill: Drill, port: int, link: str | None = None) -> None:
+    # With `link`, the command is looked up in the section to which the runbook links.
     counts = drill.run_from_runbook(COUNT_CONNECTIONS_COMMAND, {"2379": port}, link=link)
     # Each line has a count and an address, so the second word is the busiest client.
     drill.check(

@@ -376,6 +376,7 @@ impl World {
             }
         }
 
+        // Faults may delete objects from the archive again, because a primary can repair the loss.
         self.may_lose_objects.set(true);
         let standby = self.standby();
         let state = standby.status().standby.and_then(|standby| standby.state());

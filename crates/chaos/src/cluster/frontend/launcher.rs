@@ -53,6 +53,7 @@ impl ServerLauncher {
             ["--listen-http", &http],
             ["--listen-stats", &stats],
             ["--seed", node_urls],
+            // The balancer finds the web apps by their announcements under this service name.
             ["--web-service", "webapp"],
             // As in the demo: all processes share one machine, and a node that is only busy must
             // not count as frozen.
