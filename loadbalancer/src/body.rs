@@ -181,6 +181,7 @@ impl BackendBody {
         self.interruption = None;
         Poll::Ready(Some(match self.source {
             BodySource::Grpc(_) => Ok(Frame::trailers(broken_stream_trailers())),
+            // A backend is frozen if it is down and its health checks time out.
             _ => Err("the backend is frozen, or the balancer is stopping".into()),
         }))
     }

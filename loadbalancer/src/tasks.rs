@@ -46,6 +46,7 @@ pub(crate) struct DiscoveryTasks {
 /// What the pools of one listener share.
 struct ListenerContext {
     checks: Arc<HealthChecks>,
+    /// Lists the announcements and paths that were rejected, with the reasons.
     rejections: Arc<Rejections>,
 }
 

@@ -219,6 +219,8 @@ impl Certs {
             leaf_certificates.push((&client_ca, format!("user-{user}"), Some(user.as_str()), &[]));
         }
 
+        // The new contents wait in temporary files until `commit`, so that a full disk cannot leave
+        // a certificate with the wrong key.
         let mut staged = StagedFiles::default();
         let mut issued = Vec::new();
         let mut not_renewed = Vec::new();

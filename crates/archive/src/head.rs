@@ -13,5 +13,6 @@ pub struct Head {
     pub timeline: u32,
     /// The header of the newest segment.
     pub header: Header,
+    /// The hash of the newest segment, by which later segments and backups refer to it.
     pub(crate) hash: String,
 }

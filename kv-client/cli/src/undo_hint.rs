@@ -48,6 +48,7 @@ pub(crate) async fn print_undo_hint(
         words += " --in-parts";
     }
 
+    // `command` adds the name of the program, and the flags with which it reached the cluster.
     errln!("to undo this: {}", hint_builder.command(&words));
 }
 

@@ -225,6 +225,7 @@ impl Hub {
             interest,
             start_revision,
             filter: Filter::default(),
+            // Whether to look up the previous value for each event.
             previous: false,
             tag: 0,
         };
@@ -391,6 +392,7 @@ impl WatchRegistry {
                 if at.main >= live_watch.first_revision && live_watch.filter.accepts(record) {
                     let event =
                         event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
+                    // The feed sees staged events only once the inbox is committed below.
                     let is_first_event = live_watch.inbox.stage(live_watch.watch, event);
                     if is_first_event {
                         inboxes_to_commit.push(live_watch.inbox.clone());

@@ -114,6 +114,7 @@ impl RouteUpdater {
         let mut changed_paths = BTreeSet::new();
         for change in changes {
             self.claims.apply(change);
+            // Counts the instances of each service that claim no path.
             self.routes.update_pathless_counts(change);
             for instance in change.old.iter().chain(&change.new) {
                 changed_paths.extend(&instance.paths);

@@ -49,6 +49,7 @@ def main(description: str) -> int:
 
 
 def _run(args: argparse.Namespace, report: Report) -> None:
+    # The build of `quorate` that the scripts in scripts/chaos run, which may be unoptimized.
     program = binaries.quorate_for_chaos()
     minio_program = binaries.minio()
     out_folder = report.create_folder(args.out, "failover", args.seed)

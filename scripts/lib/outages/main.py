@@ -135,6 +135,7 @@ def _find_programs(needs_etcd: bool, clients: list[str]) -> dict[str, Path]:
 
 
 def _enter_namespaces(report: Report, needs_etcd: bool, clients: list[str]) -> None:
+    # The reason that the verdict gives if a signal ends the run.
     report.interruption = "interrupted."
     namespaces.require_root("outages need root, for network namespaces and loop devices")
     namespaces.enter(namespaces.NETWORK_AND_MOUNTS, partial(_find_programs, needs_etcd, clients))

@@ -119,6 +119,7 @@ async fn a_compacted_rollback_begins_a_new_timeline() {
     site.wait_until_archived(last_revision).await;
 
     site.replace_data_dir_with(&env.path("older")).await;
+    // `start` adds to the earlier flags, whereas this replaces the earlier `--archive`.
     site.start_with_archive_flags("--archive=none").await;
     write_past_and_compact(&site, last_revision).await;
     // After a crash, replaying the log could bring the compacted revisions back.

@@ -59,6 +59,8 @@ impl Fixture {
                 self.state = self.store.restore(&self.state);
             }
             Step::Restart => {
+                // `restore` rebuilds the state from the store, and takes only the current and the
+                // compacted revision from its argument.
                 let restored = self.store.restore(&self.state);
                 prop_assert_eq!(&restored, &self.state);
                 self.state = restored;
@@ -187,6 +189,7 @@ impl Fixture {
     fn check_memory(&self) -> TestCaseResult {
         let mut restorer = kv_core::Restorer::new();
         for (at, record) in &self.store.records {
+            // The head is the record without its value.
             restorer.push(*at, record.head())?;
         }
         for entry in self.state.metadata() {

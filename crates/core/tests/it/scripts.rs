@@ -98,6 +98,8 @@ impl ScriptRunner {
             }
             "sweep" => self.sweep(required_arg(args)?.parse()?),
             "restart" => {
+                // `restore` rebuilds the state from the store, and takes only the current and the
+                // compacted revision from its argument.
                 self.state = self.store.restore(&self.state);
                 self.sweep_cursor = None;
                 Ok(String::new())

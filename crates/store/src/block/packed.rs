@@ -51,6 +51,7 @@ pub(crate) fn decode_items<'a>(
             let length = take_varint(rest)?;
             take_bytes(rest, length).map(PackedItem::Dictionary)
         }
+        // A `FrameView` only borrows its bytes, whereas a `Frame` shares ownership of `payload`.
         [FRAME_TAG] => FrameView::take(BASE_REVISION, rest)
             .map(|frame| PackedItem::Frame(frame.to_frame(payload))),
         _ => Err(Damage("an item of an unknown kind")),

@@ -29,6 +29,7 @@ fn put_record(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
 
 fn new_builder(is_current_format: bool) -> BlockBuilder {
     let dictionaries = Arc::default();
+    // The sample is never complete, so no compression dictionary is trained.
     let training_sample_bytes = usize::MAX;
     BlockBuilder::new(
         StoreFormat::new(is_current_format),

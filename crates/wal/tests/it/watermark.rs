@@ -137,6 +137,7 @@ fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
     // The thread of an idle log writes the watermark once the interval has passed.
     let disk = SimDisk::new();
     let interval = Duration::from_millis(50);
+    // Unlike `open`, `small_options` gives the log a writer thread.
     let (wal, _) =
         open_with_watermark(disk.mount(), small_options(SEGMENT_BYTES), interval).unwrap();
     let (sender, ends) = mpsc::channel();

@@ -15,6 +15,7 @@ async fn request_id_traces_an_order_through_the_logs() {
     check_readme_example(&shop).await;
     check_declined_order_keeps_request_id(&shop).await;
 
+    // `setup` prepares the store for the shop, and `provider` simulates the payment provider.
     for name in SERVICE_INSTANCES.into_iter().chain(["setup", "provider"]) {
         let lines = log_lines(&shop, name);
         assert!(!lines.is_empty(), "{name}");

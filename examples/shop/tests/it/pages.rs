@@ -116,6 +116,7 @@ async fn forms_keep_input_and_scroll_position() {
         return;
     }
 
+    // `--monolith` runs all services of the shop in one process.
     let shop = Shop::start_with_flags(&["--monolith"]).await;
     shop.register_customer("ada").await;
     let browser = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;

@@ -127,6 +127,7 @@ impl Gateway {
     ) -> Result<Response, Status> {
         let caller = caller_from_request(&request);
         let body = request.into_body();
+        // `body_failure` is a future that resolves to an error only if the body is invalid.
         let (requests, body_failure) = if method.is_client_streaming() {
             let limits = BodyLimits {
                 json_bytes_max: self.json_bytes_max,

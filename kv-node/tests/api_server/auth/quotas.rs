@@ -6,6 +6,7 @@ use crate::api_server::harness::TestServer;
 #[tokio::test]
 async fn only_root_changes_quotas_and_users_see_those_they_can_read() {
     let server = TestServer::start().await;
+    // Alice may read and write the keys under `a/`, but has no access to `secret/`.
     let (root_token, alice_token) = enable_auth(&server).await;
     let as_root = [("authorization", root_token.as_str())];
     let as_alice = [("authorization", alice_token.as_str())];

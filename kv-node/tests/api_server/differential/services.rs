@@ -85,6 +85,7 @@ pub(super) fn member_request() -> BoxedStrategy<MethodCall> {
         2 => method_call(Method::MemberPromote, object(vec![("ID", 1.0, id)])),
         1 => method_call(Method::MemberUpdate, object(vec![("ID", 1.0, one_of(&[UNKNOWN_MEMBER_ID])), ("peerURLs", 0.9, peer_urls)])),
         2 => method_call(Method::MemberList, object(vec![("linearizable", 0.5, just_true())])),
+        // A request to the KV, Lease, Lock or Election service.
         2 => data_request(),
     ]
     .boxed()

@@ -150,6 +150,7 @@ class Scheduling(unittest.TestCase):
 
 class Results(unittest.TestCase):
     def run_step(self, command, amount=1):
+        """With `amount=None`, the amount of work done is read from the command's output."""
         folder = self.enterContext(temporary_folder("test"))
         return execute(
             SectionContext("test", run_seed=1, folder=folder, plant=None, seconds_left=lambda: 1),

@@ -79,6 +79,7 @@ impl Fixture {
     async fn start(world: &World) -> Fixture {
         let (blocked, receiver) = watch::channel(BlockedCalls::Nothing);
         let (machines, initial_members) = (4, 3);
+        // `--reap-after` is how long the leader waits before it replaces a failed member.
         let cluster = TestCluster::with_discovery(world, machines, initial_members)
             .with_flags("--reap-after=5s --election-timeout=1000 --request-timeout=2000")
             .with_env(move |env| env.dial = blocking_dial(env.dial.clone(), receiver.clone()));
