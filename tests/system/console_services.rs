@@ -112,6 +112,7 @@ async fn check_instance_updates(page: &ServicesPage) {
         "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
     let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
     page.put("web/b", utf16.collect::<Vec<_>>(), NO_LEASE).await;
+    // A key without an instance name reserves paths, so that no other service can claim them.
     page.put("web", r#"{"path": "/admin"}"#, NO_LEASE).await;
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;

@@ -330,6 +330,8 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     // A new replica takes the next subdirectory of the volume. In this order, the replicas that are
     // restarted below must find their own: taking the first free one would change their members.
     for host in [3, 4, 2, 0, 1] {
+        // With `--leave-on-terminate`, a replica leaves the cluster on SIGTERM, but not if it is
+        // killed.
         let flags = format!(
             "--name replica{} --data-dir volume --shared-data-dir --join {join} --bootstrap-expect 3 \
              --leave-on-terminate --min-voters 3",

@@ -137,6 +137,7 @@ impl Names {
                 }
 
                 let is_new_key = event.r#type() == EventType::Put && kv.version == 1;
+                // Decoding fails if the value is not an entry, or is the entry of another name.
                 match StoredEntry::from_primary_kv(kv) {
                     Some(stored) if is_new_key => state.add(kv.mod_revision, stored.entry),
                     _ => state.reset(kv.mod_revision),

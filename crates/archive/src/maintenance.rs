@@ -126,6 +126,7 @@ impl<'a> ExpiredObjects<'a> {
         // restored from it.
         let oldest_retained_index = current.backups.iter().rposition(|backup| {
             let revision_time = (backup.position.revision, backup.unix_ms);
+            // A backup is present if its object exists and has the right size.
             backup.is_present()
                 && head.header.clock.monotonic_time_ms(revision_time, now_ms) <= cutoff_ms
         })?;
@@ -192,6 +193,7 @@ impl Archive {
         intact_from: &mut u64,
     ) -> Result<(), ArchiveError> {
         let first_segment = 0;
+        // An object is redundant if a merged object also contains its segments.
         let (mut objects, mut redundant) =
             split_redundant(self.list_log_objects(timeline, first_segment).await?);
         objects.retain(|object| object.first >= *intact_from);

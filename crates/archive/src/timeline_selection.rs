@@ -273,6 +273,7 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, history_starts: &BTreeMap<u32, u3
         .as_ref()
         .is_some_and(|head| head.newest_seen >= history_starts[&later.number]);
     let is_superseded = !has_kept_running && later_lineage.may_descend_from(earlier_lineage);
+    // `since` is the revision at which the lineage got its ID.
     let later_epoch = Epoch::from_revision(later_lineage.since);
     !is_superseded && !is_replaced_by_force(earlier, Some(later_lineage), later_epoch)
 }

@@ -403,6 +403,7 @@ impl<F: ReadAt> Database<F> {
         Ok(Settings {
             revision,
             secret,
+            // Tokens that were issued before this auth revision are invalid.
             valid_from: revision,
         })
     }

@@ -82,6 +82,7 @@ impl State {
                 self.write_atomically(values, mode, effects, |writer| writer.put_outside_txn(put))
             }
             Command::LeaseGrant(grant) => {
+                // The user or client address that asks for the lease.
                 let grantor = Grantor::from_command(&self.auth, with_caller);
                 self.grant_lease(grant, &grantor, effects)
                     .map_err(WriteError::Rejected)

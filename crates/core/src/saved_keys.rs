@@ -146,6 +146,7 @@ fn encode_writes<'a>(
         encode_varint(out, entry.version.unsigned_abs());
         if !entry.is_deletion() {
             encode_varint(out, main.abs_diff(entry.create_revision));
+            // `entry.bytes()` is the size of the key and the value together.
             encode_varint(out, entry.bytes() - key_bytes as u64);
         }
         previous_main = main;

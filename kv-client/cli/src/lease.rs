@@ -171,6 +171,7 @@ impl Session {
                         .lease_id("ID", response.id)
                         .unquoted("TTL", response.ttl)
                 })
+                // For responses about leases, etcdctl's `-w protobuf` prints only the header.
                 .protobuf_header_only(header),
         )
     }

@@ -49,6 +49,7 @@ impl WatchPriority {
 
         let deadline = Instant::now() + YIELD_TIME_MAX;
         for _ in 0..YIELDS_MAX {
+            // Lets the tasks that are ready run, including those of the watches.
             yield_to_senders().await;
             let late_sends_before_yield = late_sends;
             late_sends = self.late_sends.load(Relaxed);

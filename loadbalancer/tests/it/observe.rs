@@ -13,6 +13,7 @@ async fn page_json_and_metrics_agree() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;
     let fixture = Fixture::with_nodes(&[&a, &b]).await;
+    // The balancer finds its backends by resolving the host names `nodes` and `apps`.
     fixture.resolver.set("apps", [unused_addresses()[0]]);
     fixture
         .wait_until(Kind::Web, "checked", |pool| {

@@ -18,6 +18,7 @@ from .trial import Trial
 def archive(trial: Trial) -> None:
     """a release and its volumes are deleted, and another starts from its archive in MinIO"""
     namespace = trial.namespace
+    # MinIO listens on this machine's address in the trial's address family (IPv4 or IPv6).
     minio = Minio(binaries.minio(), trial.processes, trial.family.host_address)
     minio.start()
     url = minio.url("archive")

@@ -30,6 +30,7 @@ def require_no_data_loss(cluster: Site, ledger: Ledger) -> None:
     """Compares every node with the ledger, because each answers from its own store."""
     hash_by_revision_range: dict[str, int] = {}
     for node in cluster.nodes:
+        # `reconcile` accepts writes with an unknown outcome, and returns all other differences.
         if differences := ledger.reconcile(_read_contents(cluster, node)):
             heading = f"{node.name} has {len(differences)} wrong items:"
             raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN_MAX]]))

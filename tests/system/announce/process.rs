@@ -137,6 +137,7 @@ async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
         "quorate announce app --address 127.0.0.1:{}",
         quorate_harness::reserve_ports(1)
     );
+    // The harness sets `QUORATE_EXIT_WITH_PARENT`, which would stop `announce` at the end of stdin.
     // The child gets stdin and its exact arguments, and ignores SIGHUP under `nohup`. The last two
     // commands print the exit codes of failed starts.
     let script = format!(

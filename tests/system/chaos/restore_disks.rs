@@ -8,6 +8,7 @@ fn nothing_is_lost_when_a_majority_returns_with_older_disks() {
     let expected_fault_count = 1;
     let run = assert_chaos_passes(
         dir.path(),
+        // `--pause` is the time without faults after each fault, in milliseconds.
         &["restore-disks", "--rounds", "1", "--pause", "500"],
         expected_fault_count,
     );

@@ -190,6 +190,7 @@ impl<'a> Proxies<'a> {
 fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
     let args = [
         "balancer".to_owned(),
+        // Routes requests by the `path` that each server has in its announcement.
         "--web-routes".into(),
         format!("--seed={node}"),
         format!("--listen-http=127.0.0.1:{port}"),

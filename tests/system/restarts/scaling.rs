@@ -36,6 +36,8 @@ impl ComposeService {
             .map(|host| self.hosts.peer_url(host))
             .collect();
         while self.replicas.len() < count {
+            // Each replica takes its own subdirectory of the volume. On SIGTERM, it leaves the
+            // cluster unless that would break the quorum or leave fewer than `--min-voters`.
             let flags = format!(
                 "--name replica{} --data-dir volume --shared-data-dir --join {} --bootstrap-expect 3 \
                  --leave-on-terminate --min-voters 3",

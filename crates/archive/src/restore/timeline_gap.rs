@@ -72,6 +72,7 @@ impl<'a> TimelineGap<'a> {
         dir: &Path,
         progress: Progress<'_>,
     ) -> Result<Option<Restored>, ArchiveError> {
+        // A backup is present if its object exists and has the right size.
         let first_backup = self
             .next_timeline
             .backups
@@ -126,6 +127,7 @@ impl<'a> TimelineGap<'a> {
             let recorded_times = group?
                 .into_iter()
                 .map(|author| (author.revision, author.unix_ms));
+            // The correction keeps times from decreasing where a clock has jumped.
             let times = recorded_times.map(|recorded| restored.clock.corrected_time_ms(recorded));
             latest_ms = latest_ms.max(times.filter(|time| *time <= self.target_ms).max());
         }

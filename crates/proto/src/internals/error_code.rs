@@ -47,6 +47,7 @@ pub enum ErrorCode {
     NotForLearners,
     // etcd's error for a feature that the cluster does not support.
     NotCapable,
+    // No storage node could take the request, so it was not executed.
     NoBackend,
     NoWebApp,
     UnsupportedProtocol,

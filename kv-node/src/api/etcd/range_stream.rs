@@ -41,6 +41,7 @@ pub(super) async fn stream_pieces(
         ..range
     };
 
+    // `claim` reserves memory for the response, and needs only enough for one piece at a time.
     // A piece ends with the value that fills it, so it can exceed its size by one value.
     claim.limit_resident_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
     let pieces = session.range_pieces(claim, &range, consistency).await?;

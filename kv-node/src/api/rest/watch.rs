@@ -111,6 +111,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         start,
         with_prev: query.with_prev,
         disconnect_signal: match consistency {
+            // A linearizable watch also ends if this node has no leader, or no longer stores what
+            // its leader commits.
             Consistency::Linearizable => session.wait_until_missing_changes(grace_period),
             Consistency::Serializable => session.wait_until_retired(),
         },
@@ -254,6 +256,7 @@ impl WatchStream {
         };
 
         let revision = notification.as_ref().and_then(Notification::last_revision);
+        // If users or roles may have changed before these events, check the permission again.
         if self.auth_changes.changed_before(revision).await {
             self.permit.recheck(&self.session).await.ok()?;
         }

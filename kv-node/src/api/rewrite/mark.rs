@@ -26,6 +26,8 @@ const AUTHORS_PER_READ: usize = 256;
 pub(super) fn address_suffix(rewrite: &Rewrite, options: &Options) -> String {
     let revision_suffix = match rewrite {
         Rewrite::Undo { revision, .. } | Rewrite::Revert { to: revision, .. } => {
+            // When all parts of a rewrite are undone, the mark names the revision that the client
+            // asked to undo, instead of that of each part.
             format!("={}", options.requested_undo_revision.unwrap_or(*revision))
         }
         Rewrite::Import { .. } => String::new(),

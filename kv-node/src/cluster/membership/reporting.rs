@@ -45,6 +45,8 @@ impl Roster {
     /// What autopilot will do with a member if nothing changes.
     fn predict_action(&self, id: u64) -> Option<PlannedAction> {
         let peer = &self.peers[&id];
+        // A member with the role `Learner` was added as one by a client, and only a client promotes
+        // it. One with the role `Joined` becomes a voter if the cluster needs another.
         match Self::member_health(peer) {
             MemberHealth::Silent => Some(self.predict_for_failed(id)),
             _ if peer.stalled_for.is_some() => Some(self.predict_for_failed(id)),

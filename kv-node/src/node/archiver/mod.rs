@@ -171,6 +171,7 @@ struct SpanId {
 
 impl Archiver<'_> {
     async fn run_jobs(&self) {
+        // Waits briefly until the cluster can record its lineage, so that the first upload has it.
         policy::wait_for_config_support(self.node).await;
         tokio::join!(
             self.run_uploads(),
@@ -208,6 +209,7 @@ impl Archiver<'_> {
             && span_id(&head) == backup.span
         {
             report.backup_unix_ms = Some(backup.unix_ms);
+            // The timeline's last restorable range now reaches up to the head.
             upkeep::extend_last_range(&mut report.timelines, &head);
         }
 

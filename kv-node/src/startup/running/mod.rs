@@ -284,6 +284,7 @@ impl Running {
         let open_files_max = kv_serve::raise_open_files();
         let client_limits = PortLimits::for_clients(open_files_max);
         self.client_limits = Some(client_limits.clone());
+        // The gate holds back HTTP/2 clients until the node is ready to serve them.
         kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
         let probe_limits = PortLimits::for_probes();
 

@@ -88,6 +88,7 @@ def _prepare(
     if outage.token_ttl_seconds:
         deployment.flags["auth-token-ttl"] = outage.token_ttl_seconds
         variables["TOKEN_TTL_SECONDS"] = str(outage.token_ttl_seconds)
+    # In such an outage, a lagging Quorate member makes the Go client resume its watches elsewhere.
     if outage.moves_go_watches:
         variables["MOVES_GO_WATCHES"] = "1"
     if outage.needs_disks:

@@ -64,6 +64,7 @@ def _start_with_separate_wal(drill: Drill) -> tuple[DrillCluster, Node, Disk]:
     node = cluster.nodes[2]
     disk = cluster.attach_loop_disk(node)
     (drill.folder / "log").mkdir()
+    # The log goes into `log/quorate`. With priority 0, the node leads only until another one can.
     cluster.flags_by_node[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
     cluster.start_all()
     drill.wait("another member leads", lambda: cluster.leader() is not node)

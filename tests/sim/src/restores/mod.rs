@@ -100,6 +100,7 @@ pub(crate) async fn run(
     temp_dir: &Path,
     is_verbose: bool,
 ) -> Outcome {
+    // `for_seed` replaces `Situation::Any` with one that the seed chooses.
     let world = World::new(seed, situation.for_seed(seed), temp_dir, is_verbose);
     world.trace.log(format_args!("{:?}", world.setup));
 

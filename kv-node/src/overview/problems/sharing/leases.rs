@@ -15,6 +15,7 @@ use crate::{
 const PREVIEW_ADVICE: &str = "Fix the application that leaks leases. As root, check what would be revoked, and then repeat the command without --dry-run:";
 
 /// A finding if the leases without keys are near their limit.
+/// Only an `audience` of administrators sees the names of clients.
 pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<Finding> {
     let keyless_count = attribution.leases.without_keys;
     let limit = attribution.keyless_leases_max;
