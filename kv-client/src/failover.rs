@@ -230,6 +230,7 @@ pub(crate) fn single_endpoint_error(failure: Failure) -> Error {
         FailureKind::Unreachable | FailureKind::NoLeader => Error::NoQuorum {
             message: failure.message,
         },
+        // `Unavailable` means that the server itself has timed out or is stopping.
         FailureKind::ResponseLost | FailureKind::Unavailable => Error::Timeout {
             message: failure.message,
         },

@@ -339,6 +339,7 @@ fn identity_and_control_json_matches_golden_file() {
     let hello = HelloResponse {
         predecessors: Vec::new(),
         speaks: protocols,
+        // A random number that identifies the node's process.
         instance: 5,
         seen: bootstrap_status,
         restored: None,
@@ -444,11 +445,13 @@ fn cluster_configs_and_large_copies_match_golden_file() {
     let is_forced = true;
     let cluster_config = ClusterConfig {
         serial: 4,
+        // A random number that distinguishes clusters with the same ID and history.
         incarnation: u64::MAX,
         history: Some(Lineage::new(5, 90).forked_from(Some(&parent), fork_revision, is_forced)),
         archive: Some("s3://bucket/path".to_owned()),
         is_encrypted: true,
         has_stopped_encrypting: false,
+        // The cluster has replicated another one with `--standby-of`.
         has_followed: true,
         // The revision that a standby had before it began to copy a full backup.
         fallback: Some(80),

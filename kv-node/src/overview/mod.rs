@@ -81,7 +81,8 @@ const LOAD_RPC: &str = "load";
 /// What a node runs on, and with which flags.
 pub(crate) struct NodeEnvironment {
     pub(crate) data_dir: PathBuf,
-    /// Whether the node runs with `--shared-data-dir`.
+    /// Whether the node runs with `--shared-data-dir`, which lets several nodes use subdirectories
+    /// of one `--data-dir`.
     pub(crate) shares_data_dir: bool,
     pub(crate) free_bytes: FreeBytesFn,
     pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,

@@ -58,6 +58,7 @@ async fn apply_updates(
     let mut _truncation_rejection = None;
 
     while let Some(update) = updates.recv().await {
+        // These three updates come from a read of all keys below the prefix.
         if let ListUpdate::All(kvs) | ListUpdate::Restored(kvs) | ListUpdate::Reset { kvs, .. } =
             &update
         {

@@ -32,6 +32,7 @@ BUILD_COMMAND = (
 ONE_CLIENT = 1
 MANY_CLIENTS = 32
 PROXIES = {
+    # This one only forwards requests, while `haproxy` also sets headers such as a request ID.
     "haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}",
     "haproxy": f"{HOST}:{HAPROXY_PORT}",
     "quorate": f"{HOST}:{BALANCER_PORT}",

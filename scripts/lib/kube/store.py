@@ -75,6 +75,7 @@ class Store(Cluster):
     def cluster_status(self, node: Node) -> Any:
         """What a node of Quorate reports about its cluster, with the archive and the standby."""
         response = node.client().call_once("GET", "/v1/cluster")
+        # The status is empty while the node is unreachable, overloaded or failing.
         return {} if response.is_outage else response.json()
 
     def run_quorate_command(self, *arguments: str | Path) -> None:

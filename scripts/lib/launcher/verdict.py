@@ -78,6 +78,7 @@ def _run_and_classify(drill: Callable[[Report], None], report: Report) -> tuple[
         drill(report)
     except Violation as violation:
         return Verdict.FAILED, str(violation)
+    # A `Failure` is an error that ends the run, not a violated guarantee.
     except (Failure, Undecided, OSError) as error:
         return Verdict.UNDECIDED, str(error)
     except SystemExit:

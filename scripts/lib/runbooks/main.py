@@ -54,6 +54,7 @@ def main(description: str | None) -> int:
     )
     options = parser.parse_args()
 
+    # Imports the modules of all drills, which fills `SCENARIOS`.
     drills.register()
     runbooks = book.read()
     if mismatches := _mismatches(runbooks):
@@ -104,6 +105,7 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
     if missing := [program for program in needs if program != "root" and not shutil.which(program)]:
         raise Failure(f"these programs are missing: {', '.join(missing)}")
 
+    # The binary that the scripts in scripts/chaos run, which may be unoptimized.
     quorate = binaries.quorate_for_chaos()
     if "root" in needs:
         namespaces.require_root(

@@ -32,7 +32,7 @@ fn a_version_that_no_write_explains_is_a_violation() {
     let key_operations = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
     // `1-5` is the value of the first put. Without it, the model reaches only version 3 where a
     // client read version 4.
-    let without_first_put: Vec<_> = registers
+    let without_first_put: Vec<_> = key_operations
         .filter(|line| !line.contains(r#""1-5""#))
         .collect();
 

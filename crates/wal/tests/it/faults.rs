@@ -3,6 +3,7 @@
 //! In a log without a writer thread, each call of `drive` writes one batch. A `Workload` sends the
 //! same random requests to the log and to a `Model` of its expected contents.
 //! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
+//! `small_options` differs from `options_without_thread` only in that it has the writer thread.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -118,6 +118,7 @@ impl Shop {
             dir,
         };
 
+        // With `--monolith`, all services run in one process.
         let instances = if flags.contains(&"--monolith") {
             &["shop"][..]
         } else {

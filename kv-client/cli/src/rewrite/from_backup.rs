@@ -72,6 +72,7 @@ pub(super) async fn build_job(
         spool,
         // Selected keys that the source lacks are deleted.
         prune_selector: Some(keys),
+        // Each key gets the lease that it had in the source, or none if it had none.
         restores_leases: true,
     })
 }

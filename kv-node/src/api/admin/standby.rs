@@ -93,6 +93,7 @@ async fn get_changes(
             .audit_context()
             .record_read("changes", all_keys, error);
 
+        // Encoding can take long, so it waits for this client's turn like a large read.
         let encoded = session
             .run_scan(|| changes.map(|changes| changes.to_bytes()))
             .await;
@@ -125,7 +126,8 @@ async fn get_status(State(api): State<Api>, request: Request<Body>) -> Response 
 async fn standby_status(session: &Session) -> Result<Standby, ApiError> {
     session.authorize(AccessRequest::Admin).await?;
     session.read_barrier().await?;
-    // Only now does this node know for certain whether authentication is enabled.
+    // Only now does this node know for certain whether authentication is enabled. Unlike
+    // `authorize`, this repeated check writes nothing to the audit log.
     session.check_permission(AccessRequest::Admin).await?;
 
     Ok(session.node().store().with_state(|state| {

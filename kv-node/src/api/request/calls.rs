@@ -179,6 +179,7 @@ impl Api {
                 self.read_barrier().await?;
                 self.require_primary()
             }
+            // Waits only for the entries that this node acknowledged before it was started.
             Consistency::Serializable => Ok(self.0.node.startup_barrier(self.deadline()).await?),
         }
     }
@@ -300,7 +301,8 @@ impl Api {
         &self.0.encoding_permits
     }
 
-    /// Runs a read that may return many keys, without blocking other tasks of this thread.
+    /// Runs a read that may return many keys, without blocking other tasks of this thread. `source`
+    /// is the address that the request comes from, by which waiting clients take turns.
     pub(super) async fn run_scan_for_source<T>(
         &self,
         source: Source,

@@ -97,7 +97,8 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         .run_scan(|| history::read_page(session.node(), &request))
         .await;
 
-    // The page must not show what was written after the permission was revoked.
+    // The page must not show what was written after the permission was revoked. Unlike
+    // `authorize_action`, this repeated check writes nothing to the audit log.
     session
         .check_permission(AuthRequest::Read(keys.range()))
         .await?;
@@ -110,6 +111,7 @@ async fn get_revision(session: &Session, head: &Parts) -> Result<Response, Probl
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
+    // Every authenticated user may make this request.
     session
         .authorize_action("revision", AuthRequest::User)
         .await?;

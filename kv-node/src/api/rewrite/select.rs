@@ -4,6 +4,9 @@
 //! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
 //! is either atomic, or split into parts that are each written as a separate revision. An import
 //! that prunes also deletes the selected keys that it does not contain.
+//!
+//! `KeyWrites` is the history of one key in the index. `OPERATION_BYTES` is the overhead that the
+//! size of a rewrite counts for each write and comparison.
 
 use std::{cell::Cell, collections::BTreeSet};
 

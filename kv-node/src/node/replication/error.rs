@@ -63,6 +63,7 @@ pub(super) enum ReplicationError {
 impl ReplicationError {
     /// Whether retrying is pointless until an operator or the source changes something.
     pub(super) fn is_permanent(&self) -> bool {
+        // `Key` means that the archive's encryption key is invalid, missing or wrong.
         use ArchiveError::{Damaged, Key};
         matches!(
             self,

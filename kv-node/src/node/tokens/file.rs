@@ -23,6 +23,7 @@ const SAVE_BYTES_PER_SECOND_MAX: usize = 64 << 10;
 pub(crate) fn load(node: &Node, data_dir: &Path) {
     let path = data_dir.join(TOKENS_FILE);
     let read = kv_input::read(&path, blake3::OUT_LEN + EXTENSIONS_BYTES_MAX);
+    // An incident is a file error that the node reports in its status.
     let content = match incidents::record_if_failed(&path, "read", read) {
         Ok(content) => content,
         Err(error) if error.kind() == ErrorKind::NotFound => return,

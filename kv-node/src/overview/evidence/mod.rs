@@ -60,7 +60,8 @@ pub(super) struct Evidence {
     pub(super) log: Option<LogReport>,
     /// The ID of a member whose log is ahead, and for which this one waits instead of campaigning.
     pub(super) awaited: Option<String>,
-    /// Whether the member runs with `--shared-data-dir`. Releases before 0.1.5 do not report it.
+    /// Whether the member runs with `--shared-data-dir`, which lets several nodes use
+    /// subdirectories of one `--data-dir`. Releases before 0.1.5 do not report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) shares_data_dir: bool,
 }

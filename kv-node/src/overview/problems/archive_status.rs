@@ -55,6 +55,7 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>, copies: &Copies) -> Vec<Findi
 
 /// The finding for a migration in progress, which the leader's standby status does not cover.
 fn check_migration(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    // The members of a standby fail the readiness check `standby`.
     if !input.cluster.members.iter().any(fails_standby_check) {
         return None;
     }

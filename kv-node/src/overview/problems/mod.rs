@@ -54,7 +54,7 @@ pub(super) use summary::{
 pub(super) use tolerance::failure_tolerance;
 
 /// Everything that needs attention, the most urgent first. `compatible_with` has the members for
-/// each value of `--compatible-with`.
+/// each value of `--compatible-with`, the earlier release to which a member can be rolled back.
 pub(super) fn diagnose(
     input: &DiagnosisInput<'_>,
     copies: &Copies,

@@ -77,6 +77,7 @@ USES: runner.LibraryUses = {
         use.key.removeprefix("/locks/"), LEASE_TTL_SECONDS
     ).acquire(timeout=None),
     "login": lambda use, _: use.call_on_cues(lambda: read(connect(use))),
+    # Calls often enough to keep the token valid, but less than once per TTL on each member.
     "token": lambda use, client: use.call_within_token_ttl(lambda: read(client)),
     "members": lambda use, client: use.call_on_cues(lambda: list(client.members)),
     "status": lambda use, client: use.call_on_cues(lambda: client.status().version),

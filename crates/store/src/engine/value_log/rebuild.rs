@@ -47,6 +47,7 @@ impl ValueLog {
         let disk_bytes = index.size()?.disk_bytes;
 
         // After an error, the next start may open either index, so neither may change any more.
+        // `to_sync_error` turns a full disk into an error that requires reopening the engine.
         let switched = self.index_dirs.switch().map_err(to_sync_error);
         self.guard.stop_writes_on_error(switched)?;
 
@@ -114,6 +115,7 @@ impl ValueLog {
         };
         if let Err(error) = rebuilding.index.batch(batch) {
             tracing::warn!("cannot rebuild the index yet: {error}");
+            // Writes continue, but an I/O error is shown in the node's status.
             self.record_recovered_error(error);
             writer.rebuild = None;
         }
