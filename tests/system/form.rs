@@ -25,6 +25,7 @@ async fn open_form() -> (System, Browser) {
     // The timeout is long, so that a busy machine does not take a backend out of the rotation.
     let system = System::start_with_balancer_flags(NODE_COUNT, &["--check-timeout", "60s"]).await;
 
+    // Unlike `browser`, the harness's `Browser` is only an HTTP client that simulates a user.
     let stats = quorate_harness::Browser::new(format!("http://{}", system.stats_address()));
     eventually("three nodes and two web apps", || async {
         let (_, text) = stats.page("/stats.json").await?;
@@ -149,6 +150,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     browser.type_keys(" Hopper").await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Grace Hopper");
 
+    // A second visitor, simulated with plain HTTP requests.
     let other_browser = system.browser();
     assert_eq!(
         other_browser.register("Alan Turing").await,

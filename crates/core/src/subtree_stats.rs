@@ -247,6 +247,7 @@ impl Summary<KeyHistory> for SubtreeStats {
         }
     }
 
+    /// Called after histories were changed in place, as by a sweep, without a `StatsDelta`.
     fn refresh_after_visit(&mut self, recomputed: &SubtreeStats) {
         self.first_garbage_revision = recomputed.first_garbage_revision;
         self.usage_bytes = recomputed.usage_bytes;

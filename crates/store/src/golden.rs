@@ -70,10 +70,12 @@ fn write_golden_history(store: &Store) {
 fn golden_store_of_format_4_opens_with_all_its_data() {
     let dir = SimDir::new();
     let mut batch = Batch::default();
+    // The parts of the file alternate between keys and values.
     let keys_and_values = split_parts(include_bytes!("golden/format-4"));
     for pair in keys_and_values.chunks(2) {
         batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
     }
+    // A generation is one complete copy of a store's data, and a new store uses the first.
     let engine = dir.engine(FIRST_GENERATION.generation);
     engine.batch(&batch).unwrap();
 
@@ -89,6 +91,7 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
         "every kind of key"
     );
     let durable_index = 0;
+    // `Quick` reads the saved index and the later blocks, instead of all blocks.
     let contents = load(&*engine, durable_index, LoadMode::Quick).unwrap();
     assert!(
         contents.meta.saved_index.is_some(),

@@ -76,6 +76,7 @@ impl BlockTally {
 pub(crate) struct SavedIndex {
     /// Incremented each time the index is saved.
     pub(crate) copy_number: u64,
+    /// The number of entries of the engine over which the copy is split.
     pub(crate) part_count: u32,
     /// The last revision that it contains.
     pub(crate) last_revision: i64,

@@ -111,6 +111,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
     let open_service = async |name| {
         let service = Service::open(&args, name)?;
         if after_setup {
+            // `--secrets` names the folder with the services' passwords for the store.
             anyhow::ensure!(args.secrets.is_some(), "--after-setup needs --secrets");
             tracing::info!(service = name, "waiting for the setup");
             // The last step of the setup enables authentication.

@@ -125,6 +125,7 @@ fn login_flag(global: &Global) -> Option<String> {
     Some(format!("--user={}", shell::word(name)))
 }
 
+/// `None` unless the password was read from the file, which any other password overrides.
 fn password_file_flag(global: &Global) -> Option<String> {
     let file = global.transport.password_file.as_ref()?;
     global

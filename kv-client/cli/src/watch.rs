@@ -131,6 +131,8 @@ impl Session {
         args: &WatchArgs,
         mut progress_requests: watch::Receiver<()>,
     ) -> CommandResult {
+        // In a terminal, point out that two arguments select a range, in case they were meant as
+        // one key with a space.
         print_range_note(
             args.key.as_deref().unwrap_or_default(),
             args.range_end.as_ref(),
@@ -186,6 +188,7 @@ impl Session {
             ..Default::default()
         };
 
+        // The notation is text, or hexadecimal with `--hex`.
         let lines = || {
             response
                 .events

@@ -160,6 +160,8 @@ impl HealthMonitor {
         if serving.unanswered_for() > overdue_after / 2 {
             self.read_index.trigger_round();
         }
+        // Unlike `unanswered_for`, `longest_wait` also covers the oldest call in progress. A link
+        // to the leader that passes only small requests counts as overdue too.
         serving.longest_wait() > overdue_after
             || serving.loses_large_requests.load(Ordering::Relaxed)
     }

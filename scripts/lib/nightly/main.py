@@ -80,6 +80,8 @@ def _run_and_report(run: Journal, finishes_fixed_lists: bool) -> int:
     os.environ.setdefault("QUORATE_BINARY", str(TARGET_DIR / "ci/quorate"))
 
     try:
+        # A section has either a fixed list of steps or an endless series. With
+        # `finishes_fixed_lists`, the former kind ignores the budget.
         schedule = Schedule(
             run, RUN_FOLDER, finishes_fixed_lists, execute, lambda: run.save(JOURNAL_FILE)
         )

@@ -111,7 +111,8 @@ async fn only_root_sees_the_prefix_at_its_quota() {
     set_quota(&url, "payroll/ --keys 1").await;
     enable_auth(&cluster).await;
 
-    // A report omits the prefix even for root, because reports contain no user data.
+    // `--report` writes a file to attach to bug reports. It contains no user data, so it omits the
+    // prefix even for root.
     for (line, shows_prefix) in [
         ("status --user root:secret", true),
         ("status -w json --user bob:secret", false),

@@ -75,7 +75,7 @@ struct UsageDelta {
 }
 
 impl QuotaTable {
-    /// Reads the quotas from their role.
+    /// Reads the quotas, which are stored as the permissions of a reserved role.
     pub(crate) fn from_auth(auth: &Auth) -> QuotaTable {
         let mut table = QuotaTable::default();
         let permissions = auth.permissions(QUOTA_ROLE).unwrap_or_default();

@@ -17,6 +17,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 use crate::memory_store::{MemoryStore, save_all_keys};
 
 const KEY_COUNT: u32 = 12_000;
+/// A sweep runs in steps, called slices, each of which visits at most this many keys.
 const KEYS_PER_SWEEP_SLICE: usize = 200;
 
 fn key(number: u32) -> Bytes {

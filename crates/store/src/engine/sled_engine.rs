@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+// The list of recent file errors that a node reports in its status.
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 

@@ -98,6 +98,7 @@ impl BlockScan {
                 .copied()
                 .unwrap_or(first_revision(i64::MAX));
 
+            // `ignore_damage` turns an error that is caused by damage into `None`.
             let Some(block) = ignore_damage(reader.read_block(first))? else {
                 // Adjacent unreadable blocks form one span.
                 match self.report.unreadable_spans.last_mut() {
@@ -122,6 +123,7 @@ impl BlockScan {
     }
 
     fn push(&mut self, revision: Revision, record: &Record, is_corrected: bool) -> Result<()> {
+        // The restorer builds the state from the heads of records, which lack the values.
         self.restorer
             .push(revision, record.head())
             .map_err(unusable_error)?;

@@ -85,6 +85,7 @@ fn bit_flip_in_a_closed_log_is_detected_or_harmless() {
 fn bit_flip_in_a_recycled_segment_is_detected_or_harmless() {
     let (seed, stride_bytes) = (11, 5);
     let (disk, workload) = recycled_log(seed);
+    // Old records of the reused file follow the records of the newest segment.
     assert!(has_trailing_data(&disk));
     check_flips_in_closed_log(&disk, &workload, stride_bytes);
 }
@@ -99,6 +100,7 @@ fn check_flips_in_closed_log(disk: &SimDisk, workload: &Workload, stride_bytes: 
     let mut detected = 0;
     let mut harmless = 0;
     for (name, bit) in bits_to_flip(disk, stride_bytes) {
+        // `fork` makes an independent copy of the disk.
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
         let end = ends[&name];

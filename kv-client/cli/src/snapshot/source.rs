@@ -207,7 +207,8 @@ impl BackupTransfer<'_> {
             self.stream_limit_bytes(Some(header))?,
         );
         let copied = match header {
-            // A legacy backup has no length in its header; only its frames show where it ends.
+            // A legacy backup, in the format of release 0.1, has no length in its header; only its
+            // frames show where it ends.
             BackupHeader::Legacy => {
                 legacy::check(BufReader::with_capacity(CHUNK_BYTES, &mut tee)).map(drop)
             }
@@ -342,6 +343,7 @@ impl BackupTransfer<'_> {
                 self.source_failure(&reason, hint)
             }
             (None, None) if head.is_empty() => self.source_failure("it is empty", hint),
+            // `Foreign` means that the file is neither a backup nor an etcd database.
             (None, None) => read_failure(self.source_path, BackupError::Foreign),
         }
     }

@@ -154,6 +154,7 @@ async fn prepare(
     let caller = session.caller().await?;
     let store = session.node().store();
     session
+        // Planning may read many keys, so it waits for this client's turn among such reads.
         .run_scan(|| {
             let plan = plan::plan(store, &caller, rewrite, options, first_attempt_revision)?;
             // The state machine checks this too, but a dry run never gets there.

@@ -28,7 +28,7 @@ pub(super) struct TransferHistory {
     tick: Duration,
     last_forced_transfer: Option<ForcedTransfer>,
     last_priority_transfer: Option<PriorityTransfer>,
-    /// When a call to the leader was last overdue.
+    /// When this node, as a follower, last found that its calls to the leader went unanswered.
     leader_call_overdue_at: Option<Instant>,
 }
 

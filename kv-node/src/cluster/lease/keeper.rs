@@ -176,6 +176,7 @@ impl LeaseKeeper {
     ) -> Option<T> {
         let mut ledger = self.ledger.lock();
         let now_ms = self.clock.issue_timestamp(term)?;
+        // A new term starts with an empty ledger, and an outdated term gets `None`.
         let ledger = ledger.enter_term(term)?;
         Some(self.store.with_state(|state| work(ledger, state, now_ms)))
     }

@@ -33,8 +33,9 @@ fn is_fence_applicable(
         Epoch::from_revision(head.header.to.revision) == Epoch::from_revision(revision)
     });
     match fence.successor {
-        // The cluster acknowledges the fence through its timeline, so it must have one in this
-        // epoch. A fence that release 0.1.2 wrote has no primary term.
+        // The successor waits for this cluster's last write. The cluster acknowledges the fence
+        // through its timeline, so it must have one in this epoch. A fence that release 0.1.2 wrote
+        // has no primary term.
         Successor::Waiting { .. } => {
             is_same_epoch
                 && fence.primary_term.is_none_or(|primary_term| {

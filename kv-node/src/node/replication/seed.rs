@@ -43,7 +43,8 @@ pub(super) fn token_secret_or_random(state: &State) -> Secret {
 }
 
 /// Compares the standby with the backup's records up to the standby's revision. `copy_backup` skips
-/// those records, so the standby must already agree with them.
+/// those records, so the standby must already agree with them. The result says whether the data
+/// confirm or contradict that both have the same lineage.
 pub(super) fn compare_with_backup(
     node: &Node,
     backup: &Database<File>,
@@ -168,6 +169,7 @@ pub(super) async fn copy_backup(
     let (local_revision, secret) = node
         .store()
         .with_state(|state| (state.revision(), token_secret_or_random(state)));
+    // The leases, users and roles that a source passes on to its standby.
     let metadata = SharedMetadata::of(block_in_place(|| backup.metadata())?);
     let revision = summary.revision;
     let compacted = summary.compacted;

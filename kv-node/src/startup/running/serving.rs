@@ -2,6 +2,9 @@
 //!
 //! The simulation is deterministic, so a change in the order in which tasks are spawned changes
 //! what each seed tests.
+//!
+//! A task from `tasks::spawn` is meant to run until the node stops, whereas one from
+//! `tasks::spawn_finite` may end earlier.
 
 use std::{sync::Arc, time::Duration};
 
@@ -141,6 +144,7 @@ impl Running {
             corruption::register_rpcs(calls, cluster_id, inner.store.clone(), &self.term_history);
         let calls = rolled_back::register_handler(calls, cluster_id, &deps.network);
         let calls = self.start_fork_detection(node, &deps.survey, calls);
+        // A duplicate is a second process that runs as the same member.
         let calls = self.duplicate_check(&deps.client).register_calls(calls);
         let calls = inner.lease_route.register_calls(calls);
         let calls = inner.leader_transfer.register_calls(calls);
@@ -184,8 +188,8 @@ impl Running {
         );
     }
 
-    /// Announces this member to the cluster, and records it if the cluster refuses or removes the
-    /// member.
+    /// Registers this member's name and addresses with the cluster, and records it if the cluster
+    /// refuses or removes the member.
     fn announce(&self, node: &Node, deps: &ServingDependencies, member: Member, is_joining: bool) {
         let inner = &node.inner;
         let Ids {
@@ -521,6 +525,7 @@ impl Running {
         tasks::spawn_finite(
             node,
             "service-manager",
+            // Tells systemd that the node is up and still works.
             service_manager::report_health(node.clone()),
         );
     }

@@ -80,6 +80,7 @@ USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)),
     "idle": lambda use, client: use.call_before_and_after_fault(lambda: client.get(EXISTING_KEY)),
     "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
+    # Unlike "write", this writes continuously during the fault, and those writes may fail.
     "writer": lambda use, client: use.keep_writing(lambda key: client.put(key, "new")),
     "read-txn": lambda use, client: use.call_on_cues(
         lambda: client.transaction(READ_TXN)["succeeded"]
@@ -92,6 +93,7 @@ USES: runner.LibraryUses = {
         "leader"
     ],
     "login": lambda use, _: use.call_on_cues(lambda: connect(use).get(EXISTING_KEY)),
+    # Calls so rarely that each of three members sees the token less than once per TTL.
     "token": lambda use, client: use.call_within_token_ttl(lambda: client.get(EXISTING_KEY)),
     "auth-read": lambda use, client: use.call_on_cues(
         lambda: post(client, "auth/role/list")["roles"]

@@ -85,6 +85,7 @@ def a_process_hangs_and_then_ends(drill: Drill) -> None:
 
 @scenario("QuorateMemberDown")
 def autopilot_has_removed_it(drill: Drill) -> None:
+    # With --reap-after, the leader replaces a member that has been unreachable for this long.
     cluster = drill.create_cluster({"reap-after": "5s"}).start_all()
     spare = cluster.add("n4")
     cluster.start_node(spare)

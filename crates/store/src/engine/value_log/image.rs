@@ -82,6 +82,7 @@ impl IndexImage {
             digest.replace(&key, previous_location, Some(location));
         }
 
+        // Pending writes are those that `index` does not contain yet.
         let pending = BTreeMap::new();
         Ok(IndexImage {
             source,

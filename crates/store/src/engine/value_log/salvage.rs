@@ -122,6 +122,7 @@ impl ReadOnlyLog {
                 .map(|(image, is_complete)| (image, is_complete && can_be_complete))
         };
 
+        // The disk was found full before a write (`NoSpace`), or became full during one.
         if let Err(no_space @ (EngineError::NoSpace { .. } | EngineError::SpaceRanOut(_))) = result
         {
             return Err(io::Error::new(ErrorKind::StorageFull, no_space));
