@@ -129,6 +129,7 @@ impl From<Config> for Settings {
             free_inodes: crate::runtime::resources::free_inodes,
             // The node probes its links, and logs the problems that it finds.
             runs_diagnostics: true,
+            // The name, zone and URLs are not saved as defaults for the next start.
             flags_to_persist: None,
         }
     }
@@ -184,6 +185,7 @@ impl Args {
 
         let unsupported_flags = [
             self.audit.options().map(|_| "--audit-log"),
+            // `--archive`, `--encrypt-to` or `--standby-of`.
             self.copies.first_given_flag(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
             self.ipv4_only.then_some("--ipv4-only"),

@@ -88,6 +88,7 @@ impl App {
             &name,
             self.clock.now(),
             &self.host,
+            // A retry recognizes its own entry by this ID.
             submission.registration_id(&name),
         );
 

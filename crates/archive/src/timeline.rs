@@ -190,6 +190,7 @@ impl Archive {
     pub async fn timeline(&self, number: u32) -> Result<Timeline, ArchiveError> {
         let (backups, mut problems) = self.list_backups(number).await?;
         let first_sequence = 0;
+        // An object is redundant if other objects contain all its segments.
         let objects = without_redundant(self.list_log_objects(number, first_sequence).await?);
 
         let head = match self.read_newest_segment(number, &objects).await {
@@ -245,6 +246,7 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
     pub async fn spans(&self, timeline: &Timeline) -> Result<Vec<Span>, ArchiveError> {
+        // A backup is present if its object exists and has the recorded size.
         let present: Vec<BackupInfo> = timeline
             .backups
             .iter()

@@ -50,6 +50,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         .route("/products", get(list_products))
         .route("/products/{id}", get(get_product))
         .with_state(catalogue);
+    // The balancer routes requests for the listed paths to this service.
     service.serve_api(&["/products"], router).await
 }
 

@@ -51,6 +51,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let admin = CatalogueAdmin {
         products: products(&service.store),
         stock: stock(&service.store),
+        // Checks access tokens against the public key in the store.
         verifier: Verifier::watch(&service),
         store: service.store.clone(),
     };
@@ -58,6 +59,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let router = Router::new()
         .route("/admin/products", post(save_product))
         .with_state(admin);
+    // The balancer routes requests for the listed paths to this service.
     service.serve_api(&["/admin/products"], router).await
 }
 

@@ -129,6 +129,7 @@ impl Session {
             endpoints: vec![endpoint.to_owned()],
             ..self.config.clone()
         };
+        // Unlike an ordinary client, this one can log in while the cluster has no leader.
         let client = self.global.connect_for_diagnosis(config)?;
 
         let cluster = fetch_document(&client, "v1/cluster").await?;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The shortest `--reap-after`. Restarting members must not be removed.
+/// The shortest `--reap-after`, the time after which the leader removes an unreachable member.
+/// Restarting members must not be removed.
 const REAP_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// A number in one of the forms that etcd accepts: `8589934592`, `8_589_934_592` or `0x200000000`.

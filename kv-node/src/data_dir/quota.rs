@@ -27,6 +27,7 @@ use kv_core::{
 };
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
+// These record file errors, which the node reports in its status.
 use kv_wal::internals::incidents::{exists, record_if_failed};
 use parking_lot::Mutex;
 use tokio::time::Instant;

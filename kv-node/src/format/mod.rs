@@ -39,6 +39,7 @@ mod vote;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+// `with_fixed_checksum` recomputes the checksum of a frame that a test has modified.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::with_fixed_checksum;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};

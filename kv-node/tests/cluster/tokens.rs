@@ -38,6 +38,7 @@ impl TestCluster {
         let clock_offset = clock.monotonic();
         let unix_time =
             Arc::new(move || SystemTime::UNIX_EPOCH.elapsed().unwrap() + clock_offset());
+        // The nodes find each other with `--join`, and the initial members bootstrap the cluster.
         let launcher = Launcher::new(initial_members + 1)
             .with_discovery(initial_members)
             .with_settings(|_, settings| settings.auth.bcrypt_cost = Some(BCRYPT_COST_MIN))

@@ -109,6 +109,7 @@ impl Http1Pool {
         let is_upgrade = request.headers().contains_key(UPGRADE);
         let limit = timeout.unwrap_or(self.limits.response_timeout);
         let sent_at = Instant::now();
+        // The timeout restarts with each new part of the body, so a slow upload does not time out.
         let response = match replay
             .with_idle_timeout(limit, connection.sender.try_send_request(request))
             .await
@@ -239,6 +240,8 @@ fn classify_error(
     let reason =
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
 
+    // `Closing` and `NotExecuted` mean that the request was certainly not executed. After the other
+    // errors, it may have been.
     match (is_unsent, may_be_stale) {
         (true, true) => UpstreamError::Closing(reason),
         (true, false) => UpstreamError::NotExecuted(reason),

@@ -67,6 +67,7 @@ def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
     file = cluster.processes.folder / "export.json"
 
     print_progress(f"writing {mib} MiB …")
+    # `--fill` writes every key once, and `--total 1` ends the benchmark after one more request.
     fill = (
         f"put --clients 32 --key-count {key_count} --value-size {VALUE_BYTES} --fill --total 1 "
         "--command-timeout 60s"

@@ -181,6 +181,7 @@ fn static_bootstrap_flags(member: &Member, members: &[Member]) -> Vec<String> {
         client_url: &member.client_url,
         peer_url: &member.peer_url,
         members: &peers,
+        // The node bootstraps the cluster with the others, instead of joining a running one.
         is_added: false,
     };
     flags.arguments()

@@ -48,6 +48,7 @@ pub use cluster::{Cluster, Member, StateHash};
 // `Finished` is the exit status and output of a command.
 pub use command::{Execute, Finished, client_command, quorate, quorate_dir, quorate_path};
 pub use disk_faults::{Fault, FaultPoint, FaultyDisk};
+// These set and check file permissions. `open_to_all` makes a tree accessible to all users.
 pub use files::{clear_umask, list_accessible_to_others, open_to_all};
 pub use keys::{put, put_eventually, put_request};
 pub use launcher::{Launcher, start_single_node};

@@ -136,6 +136,7 @@ fn the_help_of_each_script_describes_its_own_fault() {
             help.contains(&format!("quorate chaos {name} [OPTIONS]")),
             "{help}"
         );
+        // Only the fault `busy` has this flag, which sets the number of threads that load each CPU.
         assert_eq!(help.contains("--spinning"), name == "busy", "{help}");
         assert!(
             descriptions.insert(help.lines().next().unwrap().to_owned()),

@@ -42,8 +42,8 @@ impl SledWaker {
                         // the error, wakes the other threads, and returns the same error. Unlike a
                         // flush, it takes no lock that they could hold.
                         let _ = context.pagecache.log.make_stable(i64::MAX);
-                        // Report the error here, because if the index is idle or about to be
-                        // removed, no other call to sled would return it.
+                        // Record the error for the node's status here, because if the database is
+                        // idle or about to be removed, no other call to sled would return it.
                         if !is_error_reported {
                             is_error_reported = true;
                             let _ = report_io_error(&dir, Err::<(), _>(error.into()));

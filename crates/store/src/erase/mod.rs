@@ -129,7 +129,8 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
     }
 
     // `Drive` says who writes to the engine: the store's own thread, or the caller, as in a
-    // simulation.
+    // simulation. At the `Background` pace, the engine rewrites its files in slices. At the
+    // `Foreground` pace, it does so at once, on this thread.
     let pace = match store.inner.options.drive {
         Drive::Thread => ErasePace::Background,
         Drive::Caller => ErasePace::Foreground,

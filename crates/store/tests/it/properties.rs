@@ -42,6 +42,7 @@ fn step_strategy() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// `Plain` sends records uncompressed, and `Packed` sends them compressed as they are in the store.
 fn encoding() -> impl Strategy<Value = SnapshotEncoding> {
     prop_oneof![
         Just(SnapshotEncoding::Plain),

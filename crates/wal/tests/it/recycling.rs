@@ -51,6 +51,7 @@ fn old_records_are_not_reported_as_a_torn_write() {
         workload.run_requests(seed as usize % 20);
 
         for crash in [Crash::KeepAll, Crash::LoseAll] {
+            // `fork` makes an independent copy of the disk.
             let crashed = disk.fork();
             crashed.crash(crash);
             let (wal, recovery) = open(&crashed);
@@ -102,6 +103,8 @@ fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
 fn lost_write_is_reported_as_damage_or_as_torn() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
+    // Continue until the newest segment is a recycled file, in which old records follow the new
+    // ones as trailing data.
     while !has_trailing_data(&disk) {
         append(&wal, 1);
         purge_all(&wal);

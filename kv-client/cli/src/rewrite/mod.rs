@@ -40,6 +40,8 @@ const LISTED_KEYS_MAX: i64 = 100;
 impl Session {
     pub(crate) async fn run_rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
         self.check_report_format()?;
+        // Before the preview of an undo or revert, show how a time argument was interpreted, so
+        // that a wrong day or time zone is noticed.
         if let Some(when) = command.previewed_target() {
             print_resolved_time(when);
         }

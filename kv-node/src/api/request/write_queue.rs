@@ -118,6 +118,7 @@ impl Drop for BacklogGuard<'_> {
 
 /// The peer of a request, and the client behind it if there is one.
 fn peer_and_client(source: Source) -> impl Iterator<Item = Source> {
+    // All addresses in an IPv6 /64 network count as one host.
     let client = source.normalized();
     let peer = Source {
         client: None,

@@ -131,6 +131,7 @@ impl TestCluster {
 
     fn findings(&self) -> Vec<Finding> {
         let no_archive_or_standby = Copies::default();
+        // `--compatible-with` names a release that must remain able to run a member.
         let no_compatible_with_flags = BTreeMap::new();
         diagnose(
             &self.diagnosis_input(),
@@ -290,6 +291,7 @@ fn link_finding_is_delayed_while_related_probes_are_pending() {
     fixture.link_mut(1, 2).probed_ms_ago = 7_000;
     assert_eq!(fixture.diagnosis(), "");
 
+    // `Unsure` means that the link has not been probed yet, or has only just begun to fail.
     fixture.link_mut(1, 2).state = LinkState::Unsure;
     assert_eq!(fixture.diagnosis(), "");
 
@@ -592,6 +594,8 @@ fn broken_follower_links_and_stalled_disks_reduce_tolerance() {
     let slow = || TestCluster::new(3).with_faulty_links(&[(1, 2)], ProbeFault::Slow);
     assert_eq!(tolerated_failures(slow()), 1);
     let mut blocked = slow();
+    // A blocked link is unusable for Raft, for example because its round trip exceeds the election
+    // timeout.
     blocked.link_mut(1, 2).is_blocked = true;
     assert_eq!(tolerated_failures(blocked), 0);
 

@@ -17,6 +17,7 @@ pub(in crate::overview) fn failure_tolerance(
     leader_tolerance: i64,
 ) -> i64 {
     let members = input.cluster.members.iter();
+    // A stalled member stores no new entries.
     let working = members.filter(|member| {
         input.is_voter(&member.id) && is_responding(member) && member.health != "stalled"
     });
@@ -26,7 +27,8 @@ pub(in crate::overview) fn failure_tolerance(
         .collect();
 
     let mut broken = input.edges();
-    // Ignore peer URLs that Raft does not use, and faults that only slow a link down.
+    // Ignore peer URLs that Raft does not use, and faults that only slow a link down. A link that
+    // `is_blocked` is unusable for Raft, even if its probes only report it as slow.
     broken.retain(|edge| !edge.link.is_unused);
     broken.retain(|edge| {
         edge.link

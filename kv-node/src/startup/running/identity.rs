@@ -58,6 +58,8 @@ pub(super) fn load_or_create(
     if backup_hash.is_some() && backup_hash != identity.restored {
         return Err(RestoreError::DataDirAlreadyUsed(settings.data_dir.clone()).into());
     }
+    // Any former member is marked as `removed`. If it is also marked as `left`, its directory may
+    // be emptied for a new member, which `load_or_clear_if_departed` has considered.
     if identity.removed {
         return Err(RunError::Removed);
     }
@@ -208,6 +210,7 @@ fn new_identity(settings: &Settings, backup_hash: Option<String>) -> Result<Iden
             token,
             existing: false,
         } => {
+            // With a backup, the token includes its hash, so the restored cluster gets new IDs.
             let token = backup::bootstrap_token(token, backup_hash.as_deref());
             bootstrap::derive_static_ids(members, &token, &settings.name, &settings.peer_urls)?
                 .node_id
@@ -238,6 +241,8 @@ impl Running {
                     self.settings.data_dir.join("identity.json"),
                 ));
             }
+            // Fails if the cluster was replaced, a member runs an incompatible release, or this
+            // member is already running elsewhere.
             self.check_peers(client).await?;
             return Ok(StartMode::Restart);
         }

@@ -39,6 +39,7 @@ class ChecksTest(unittest.TestCase):
         self.assertEqual(last_revision([key_write(2), LEASE_WRITE]), 2)
 
     def test_a_write_is_late_only_if_it_began_after_the_promotion(self):
+        # The two lists are the writes of the old primary and those of the new one.
         self.assertEqual(find_late_writes([key_write(2, began=9.5)], [], promoted_at=10), [])
         self.assertEqual(len(find_late_writes([key_write(2, began=10.5)], [], promoted_at=10)), 1)
 
