@@ -34,6 +34,7 @@ fn output_dir(dir: &Path, args: &[&str]) -> PathBuf {
 /// Runs `quorate chaos ARGS`, which must write all of its files.
 fn run_chaos(dir: &Path, args: &[&str]) -> ChaosRun {
     let out_dir = output_dir(dir, args);
+    // `--allow-ram` lets the run use a temporary directory on a file system in memory.
     let output = quorate()
         .arg("chaos")
         .args(args)

@@ -24,6 +24,7 @@ pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
 // An initial member of the cluster that starts from a backup.
 pub use initial_member::Founder;
+// The name of the backup that a restore leaves in a data directory for the node to load.
 pub use pending_restore::RESTORE_FILE;
 
 /// For the other crates of Quorate. It changes without notice.

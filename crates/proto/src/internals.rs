@@ -11,6 +11,7 @@ pub mod retry;
 pub use error_code::ErrorCode;
 pub use error_metadata::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 
+// Encoded fields that are appended to a response, because its released struct cannot gain fields.
 use crate::codec::AppendedFields;
 
 /// An empty `downgradeInfo`, field 13 of `StatusResponse`: its tag with the length-delimited wire

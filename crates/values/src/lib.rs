@@ -11,5 +11,6 @@ mod protobuf;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    // `title` summarizes a Kubernetes object in one line.
     pub use crate::{diff::diff, kubernetes::title, lines::render_kubernetes_object};
 }

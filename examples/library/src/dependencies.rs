@@ -56,6 +56,7 @@ impl Dependencies {
             Self::Remote { http, store } => {
                 let stage = format!("{stage:?}").to_lowercase();
                 let path = ["books", &loan.book_id, "loans", &loan.loan_id, &stage];
+                // The header has a password that the services share, which is kept in the store.
                 send(
                     http,
                     Method::PUT,

@@ -51,6 +51,7 @@ impl Session {
         let is_empty = matches!(&value[..], b"" | b"\n" | b"\r\n");
         match editor_result {
             Err(failure) if is_unchanged => {
+                // An editor that crashes may leave unsaved work in a file beside the draft.
                 draft.remove_unless_recovery_files_exist();
                 Err(failure)
             }

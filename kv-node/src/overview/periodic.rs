@@ -71,6 +71,7 @@ impl Overview {
             if is_due || !published.is_empty() || self.has_symptoms(&poll_state, local_state) {
                 // A routine poll omits the request statistics, which cost time to measure.
                 self.poll_members(&mut poll_state, Requester::Routine).await;
+                // `merge` combines the members' responses and runs the diagnosis on them.
                 published.update(&merge(
                     &self.poll_results_with_member_health(&poll_state).await,
                 ));
@@ -91,6 +92,7 @@ impl Overview {
             .iter()
             .flat_map(|evidence| &evidence.certificates)
         {
+            // `flag` is the command-line flag that names the certificate's file.
             metrics::set_certificate_expiry(&certificate.flag, certificate.not_after);
         }
         local_state
@@ -107,6 +109,7 @@ impl Overview {
             return true;
         }
 
+        // Unlike `poll_results_with_member_health`, this never sends a request to the leader.
         let mut results = self.poll_results(poll_state);
         // Treat the last responses as current. Otherwise their age would count as silence.
         for member in &mut results.members {

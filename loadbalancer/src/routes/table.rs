@@ -120,6 +120,7 @@ impl Routes {
         &self,
         AnnouncementChange { old, new, .. }: &AnnouncementChange,
     ) {
+        // A reservation claims paths for a service, but has no address and is not an instance.
         let is_pathless = |instance: &&ParsedAnnouncement| {
             !instance.is_reservation() && instance.paths.is_empty()
         };

@@ -119,5 +119,6 @@ def _restore_backup(trial: Trial, release: Release) -> None:
 
     read_old_keys = partial(restored.service_client().call, "kv/range", original_history.all_keys)
     restored_keys = restored.wait_for("the old keys are read", read_old_keys)
+    # Fails unless the restored keys include every write that the old release acknowledged.
     original_history.require_writes(restored.name, restored_keys)
     trial.stop_load_and_check_data(restored)

@@ -73,5 +73,6 @@ class Load(Workers):
         # A refusal, as by a standby, means that the request was certainly not executed.
         elif response.is_refusal:
             self._ledger.record_refused(item, site.name, began)
+        # An outage (no response, status 429 or 5xx) leaves the outcome unknown.
         elif not response.is_outage:
             raise Failure(f"{site.name} answers {method} of {item} with {response}")

@@ -78,7 +78,10 @@ class LogPipe:
 
 
 class Cluster(Site):
-    """Members reach each other by their host names."""
+    """Members reach each other by their host names.
+
+    A `Site` is one cluster with its processes, disks and links, on which faults act.
+    """
 
     call_seconds_max = CALL_SECONDS_MAX
 

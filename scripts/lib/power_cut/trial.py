@@ -72,6 +72,7 @@ class Trial:
         self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
         # The logs must be purged before the first cut. Otherwise a node could hide the loss of its
         # store by rebuilding it from the log.
+        # Without `writes_keys`, the load would change only leases and users.
         with self._load.writing(writes_keys=True):
             self._processes.wait_until("all logs are purged", self._are_logs_purged)
 
@@ -92,6 +93,7 @@ class Trial:
         (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))
 
         for node in self._nodes:
+            # `store.reserve` only reserves disk space, and holds no data.
             for folder in filter(Path.exists, [node.data, self._store_copy_path(node)]):
                 shutil.copytree(
                     folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve")
@@ -156,8 +158,10 @@ class Trial:
             if cut.writes_some_pages:
                 # Waits for the exit, so that the files no longer change.
                 node.process.kill()
+                # Writes a random half of the dirty pages, as the kernel may do at any time.
                 self._cluster.disks[node].write_some_pages(Random(self._random.random()))
             if cut.commits_journal:
+                # Makes renames and deletions durable, but not the contents of files.
                 self._cluster.disks[node].commit_journal()
             self._cluster.disks[node].cut_power()
 

@@ -69,7 +69,7 @@ impl Cluster {
         self.urls().join(",")
     }
 
-    /// The client addresses without schemes, as a value for `--seed`.
+    /// The client addresses without schemes, as a value for the balancer's `--seed`.
     pub fn addresses(&self) -> String {
         self.members
             .iter()

@@ -90,6 +90,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
             .await;
     }
 
+    // `press` clicks the button or link with this text.
     browser.press("Backups").await;
     browser.wait_for_text("last full backup 10 min ago").await;
     console.stop().await;

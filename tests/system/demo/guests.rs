@@ -39,6 +39,7 @@ impl DemoFixture {
     }
 
     fn spawn_chaos(&self, fault: &str, rounds: &str) -> Child {
+        // `--demo` injects the faults into the running demo, instead of starting a cluster.
         Command::new(quorate_path())
             .args([
                 "chaos",

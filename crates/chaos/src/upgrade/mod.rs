@@ -23,6 +23,8 @@ pub(crate) async fn run(
             feature_checks.upgrade_standby(node).await?;
         }
         cluster.upgrade(node).await?;
+        // Waits for the planned duration, and then until enough client operations have started or a
+        // time limit is reached.
         step_timer.wait_for_duration_and_load().await;
 
         // After the last node, the cluster no longer has both builds.

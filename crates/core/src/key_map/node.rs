@@ -2,6 +2,7 @@
 
 use std::ops::Add;
 
+// `KeyParts` is a key in two pieces: the common prefix of its page, and its own suffix.
 use super::page::{ENTRIES_MAX, ENTRIES_MIN, KeyParts, Page};
 use crate::KeyRange;
 

@@ -44,6 +44,7 @@ pub(super) fn repair(
 }
 
 fn is_damaged(engine: &dyn Engine, key: &[u8]) -> Result<bool, StoreFault> {
+    // The inner error is damage, and the outer one is any other fault.
     Ok(catch_damage(verify_value(engine, key))?.is_err())
 }
 
@@ -66,6 +67,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             live.run_job(move |edit| dictionaries.repair(edit.engine, edit.batch))
         }
         // The saved key index, and the list of revisions that were removed since it was saved.
+        // A store that still has an older format does not save its index.
         Ok(Key::IndexPart { .. } | Key::SweptRevisions(_)) if store.format_is_current() => {
             save_index_durably(live, &mut live.maintenance.lock())
         }

@@ -34,6 +34,7 @@ pub(crate) fn read(
 
     for part in 0..saved.part_count {
         let key = Key::IndexPart {
+            // Each save of the index writes its parts under a new copy number.
             copy: saved.copy_number,
             part,
         }

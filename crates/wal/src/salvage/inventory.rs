@@ -216,7 +216,8 @@ impl Inventory {
                     break;
                 };
                 // In the newest segment, this is a torn write unless a later record proves that the
-                // damaged bytes were durable.
+                // damaged bytes were durable. `record.durable` is the offset up to which the
+                // segment was durable when that record was written.
                 if is_newest && !later_records.any(|(_, record)| record.durable > offset) {
                     return true;
                 }

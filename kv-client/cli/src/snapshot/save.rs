@@ -45,8 +45,8 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     print_status(global, &checked)
 }
 
-/// Saves and checks a backup without printing anything, for use in `top`. Returns its size in
-/// bytes.
+/// Saves and checks a backup without printing anything, for the interactive command
+/// `quorate top`. Returns its size in bytes.
 pub(crate) async fn save_silently(
     client: &Client,
     endpoint: &str,
@@ -64,6 +64,7 @@ async fn save_to_file(
 ) -> Result<CheckedBackup, Failure> {
     let file = &resolve_regular_file(file)?;
     let temp_path = append_extension(file, "part");
+    // Only the current user can access this file.
     let out = private::create(&temp_path).map_err(|error| write_failure(&temp_path, &error))?;
     let _cleanup = RemoveOnDrop(&temp_path);
     download(

@@ -69,6 +69,8 @@ impl Session {
                         }
                         Ok(InputLine::Progress) => drop(progress_trigger.send(())),
                         Ok(InputLine::Empty) => {}
+                        // The note names a character that is invisible or easily mistaken for
+                        // another, if the line has one.
                         Err(error) => errln!("{}{}", error.to_string().trim_end(), words::suspicious_char_note(&line)),
                     }
                 }

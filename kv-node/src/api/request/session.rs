@@ -356,6 +356,7 @@ impl Session {
             (true, _) => return self.wait_until_missing_changes(self.leaderless_watch_grace()),
             // Other watches survive the loss of the leader. They are cut off if the cluster is
             // retired: another one has taken over, and this one does not replicate it.
+            // `Client::Etcd` is a client of etcd's API other than the Go library and Quorate's.
             (false, Client::Etcd) => (self.wait_until_retired(), DEFAULT_HOLD),
             (false, _) => (self.wait_until_retired(), Duration::ZERO),
         };

@@ -46,6 +46,7 @@ impl Membership {
             let Ok(hello) = self.client.hello(&url).await else {
                 return Some(MemberResponse::Leader(None));
             };
+            // There is no incumbent if the hello has another member ID or cluster ID.
             self.duplicates.identify_member(&url, hello, id)?
         } else {
             // The member is silent, or the sender itself answers the heartbeats, so a failed call

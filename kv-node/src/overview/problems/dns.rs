@@ -53,6 +53,7 @@ pub(super) fn check_address_mismatch(
             "{from} to {to} at {}: {}",
             edge.link.url, edge.link.why
         )]);
+    // `links` lists the faulty links, each as the IDs of the connecting member and of its peer.
     finding.links = vec![[edge.from, edge.to].map(str::to_owned)];
     Some(finding)
 }

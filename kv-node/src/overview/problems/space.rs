@@ -161,6 +161,7 @@ fn describe_forecast(
 
 /// The quota yields at most one finding, because all members have the same data.
 fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    // The quota applies to `db_used_bytes`, whereas `db_bytes` is the size of the store on disk.
     let quota_percent = |reporter: &ReportingMember<'_>| {
         reporter
             .node

@@ -41,6 +41,8 @@ async def next_event(client: Any, key: str) -> Any:
 
 USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: run_blocking(client.get(EXISTING_KEY))),
+    # `write_on_cues` is like `call_on_cues`, but passes a new key to each call and reports the
+    # write.
     "write": lambda use, client: use.write_on_cues(
         lambda key: run_blocking(client.put(key.encode(), b"new"))
     ),

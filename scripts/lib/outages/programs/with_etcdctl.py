@@ -135,6 +135,8 @@ if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
 
 USES: runner.Uses = {
     **dict.fromkeys(COMMANDS, run_command_on_cues),
+    # `write_on_cues` is like `call_on_cues`, but passes a new key to each call and reports the
+    # write.
     "write": lambda use: use.write_on_cues(lambda key: "OK" in run_etcdctl(use, f"put {key} new")),
     "read-txn": lambda use: use.call_on_cues(
         lambda: EXISTING_KEY in run_etcdctl(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")

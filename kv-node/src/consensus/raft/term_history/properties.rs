@@ -115,6 +115,7 @@ proptest! {
             entries.push((term, term_id));
         }
         let leader_commit_index = entries.len() as u64 - 1;
+        // `shortened` keeps only the latest terms, as many as fit into a request header.
         let leader = summary(&entries, leader_commit_index).shortened();
         // Another intact member, which has committed a prefix of the log.
         let peer_last_index = peer_last_index.index(entries.len());

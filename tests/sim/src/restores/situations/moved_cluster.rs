@@ -68,6 +68,8 @@ impl World {
             .await?;
 
         self.stop(&[host]).await?;
+        // Records which writes survive, so that the nodes are not blamed for those that the wipe
+        // destroys.
         self.inject_destructive_faults(|| self.replace_disks(host, Disks::empty()))
     }
 
