@@ -78,6 +78,7 @@ pub use consensus::read_index::ReadBarrierError;
 pub use format::types::ProposeError;
 #[cfg(feature = "faults")]
 pub use node::faults::FaultSettings;
+// `Env` is a node's access to the disk, the network and clocks.
 // `Schedule` says when and where backups are saved.
 pub use node::{
     Limits, Node,
@@ -166,6 +167,7 @@ pub async fn run(
     let wal_dir = settings.wal_dir.clone();
 
     let result = running::lifecycle::run(settings, env, shutdown).await;
+    // Gives the files that the node has created as root to the user who usually runs it.
     data_dir::owner::restore_ownership(&data_dir, wal_dir.as_deref());
     result
 }

@@ -568,6 +568,7 @@ impl Demo {
                 child.is_ready = command != ConsoleCommand::Kill;
                 false
             }
+            // Unlike `Died`, this means that the child did not stop when asked, and was killed.
             EventKind::Killed => false,
         };
 

@@ -73,6 +73,7 @@ impl BalancerFixture {
             [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
 
         let listen = format!("--listen-client {kv} --listen-http {http} --listen-stats {stats}");
+        // With `--web-routes`, the balancer routes requests by the paths that services announce.
         let command = format!(
             "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
         );

@@ -245,6 +245,7 @@ impl Shipper {
         self.same_id_timeline = None;
 
         for &timeline in numbers.iter().rev() {
+            // An object is redundant if its segments are also in a merged object.
             let objects = without_redundant(
                 self.archive
                     .list_log_objects(timeline, FIRST_SEQUENCE)
@@ -421,6 +422,7 @@ impl Shipper {
             Some(to_ms) if !changes.are_current() => to_ms,
             _ => changes.read_ms,
         };
+        // `clock` records the backward clock steps among the timeline's timestamps so far.
         let mut clock = previous_header
             .map(|previous_header| previous_header.clock.clone())
             .unwrap_or_default();

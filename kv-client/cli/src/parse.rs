@@ -41,6 +41,7 @@ pub(super) fn parse_with_warnings(
         errln!("warning: {warning}");
     }
 
+    // Replaces clap's suggestions, so that a typing error never leads to a dangerous command.
     matches.map_err(|error| {
         with_safe_suggestions(error, parser, arguments.get(1..).unwrap_or_default())
     })

@@ -1,7 +1,7 @@
 //! Log entries, as stored on disk and as sent to followers.
 //!
 //! A type whose name ends in `Form` is the serialized form of a value, and `WireForm` converts
-//! between the two.
+//! between the two. A frame is an encoded value that begins with the version of its form.
 
 use std::io;
 

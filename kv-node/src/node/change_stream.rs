@@ -80,7 +80,8 @@ pub enum Upstream {
 #[derive(Default)]
 pub(crate) struct ArchiveAndStandbyStatus {
     leader_report: Mutex<Copies>,
-    /// Why this node refuses clients, see `archiver::empty_cluster`.
+    /// The readiness check that fails while the cluster is empty, but its archive has data or
+    /// cannot be read. This node then refuses clients, see `archiver::empty_cluster`.
     pub(super) failed_check: Mutex<Option<Check>>,
     /// Whether the archive in the leader's report belongs to another cluster.
     pub(super) is_archive_foreign: AtomicBool,

@@ -20,6 +20,7 @@ const RESENT_BYTES_MAX: usize = 25 << 20;
 async fn interrupted_snapshot_transfer_resumes() {
     let network = TestNetwork::default();
     let initial_members = 3;
+    // The nodes find each other with `--join`, and only the first three bootstrap the cluster.
     let launcher = Launcher::new(4)
         .with_discovery(initial_members)
         .with_network(&network);

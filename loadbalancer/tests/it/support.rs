@@ -291,6 +291,7 @@ pub(crate) fn test_config() -> Config {
         limits: Limits::default(),
         listener: ListenerLimits {
             connections_max: 100,
+            // The timeout for the first request on a connection.
             first_timeout: TIMEOUT,
         },
         route_in_flight_max: 100,

@@ -48,6 +48,7 @@ def unknown_outcome_statuses(crate: str) -> list[str]:
 
 def expand_closure(source: Source, call: rust.Call) -> list[str] | None:
     """The arguments that reach `not_executed`, if this is a call of a closure that wraps it."""
+    # `BODY_START` matches the brace that rustfmt may put before the body of a closure or an arm.
     pattern = rf"let {call.name} =\s*\|([^|]*)\|{BODY_START}not_executed\("
     closures = list(re.finditer(pattern, source.text[: call.position]))
     if not closures:

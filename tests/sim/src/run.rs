@@ -272,6 +272,7 @@ impl Run {
                 injector.inject(fault).await;
             });
         }
+        // An outage is a set of lasting faults that spare a majority, which must keep serving.
         if let Some(outage) = self.plan.outage.clone() {
             let election_timeout = Duration::from_millis(self.plan.cluster.election_ms);
             faults.spawn(outage.run(self.injector(), election_timeout));
@@ -353,6 +354,7 @@ impl Run {
             value: writer.unique_value(),
             lease: None,
         };
+        // A node stops permanently after its removal, or after a rollback of its disk.
         let node = self
             .serving_hosts
             .lock()

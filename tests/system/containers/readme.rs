@@ -72,6 +72,7 @@ impl ReadmeExample {
             .current_dir(ROOT)
             .env("COMPOSE_PROJECT_NAME", &project.name)
             .env("QUORATE_BINARY", quorate_path())
+            // How long a member must be unreachable before the leader replaces and removes it.
             .env("QUORATE_REAP_AFTER", project.reap_after)
             .run()
     }

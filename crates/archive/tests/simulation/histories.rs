@@ -216,6 +216,7 @@ async fn promoted_standby_with_the_original_cluster_id_continues_the_history() {
     let shipped = Shipper::new(fixture.archive.clone())
         .step(&fixture.source)
         .await;
+    // `Shipped::Some` means that there is more to upload, so no rollback was detected.
     assert_eq!(shipped.unwrap(), Shipped::Some);
 
     // The second timeline continues the history of the first, so the first may expire.

@@ -110,6 +110,7 @@ impl EraseWorker<'_> {
     }
 
     fn train_dictionary(&self, pass: &mut ErasePass) -> Result<EraseStage, StoreFault> {
+        // The retirement lists the dictionaries to replace, and is stored in the ledger.
         let retirement = dictionary_rotation::choose_retirement(self.live, pass.compacted)?;
         // The retirement may have been stored by an earlier, unfinished pass. This pass then erases
         // only up to the compacted revision of that earlier pass.

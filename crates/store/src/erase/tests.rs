@@ -541,6 +541,7 @@ fn dictionary_numbers_and_store_size_stay_bounded_over_many_passes() {
     }
 
     assert!(find_traces(&store, KEPT).contains("dictionary"));
+    // `live_bytes` is the size of all keys and values that have not been swept.
     assert!(
         sizes.iter().all(|size| *size < store.live_bytes() / 2),
         "{sizes:?}"
@@ -550,6 +551,7 @@ fn dictionary_numbers_and_store_size_stay_bounded_over_many_passes() {
 #[test]
 fn either_copy_of_a_dictionary_restores_the_other() {
     let (original, store) = store_with_compacted_secrets();
+    // The second copy of a dictionary is stored in pieces, under `Key::DictionaryPiece`.
     for key in [
         Key::Dictionary(0),
         Key::DictionaryPiece {

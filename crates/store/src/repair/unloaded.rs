@@ -33,6 +33,7 @@ pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<
     let try_open = |store_dir: &StoreDir| {
         let durable_index = store_dir.current().durable_index;
         open_live_generation(store_dir, &options, dir, &|engine| {
+            // `Quick` reads only the saved index and the later blocks, if that is possible.
             load::read_contents(engine, durable_index, LoadMode::Quick)
         })
     };

@@ -466,6 +466,7 @@ async fn check_page_messages(shop: &Shop, customer: &Customer) {
         ("/my-orders", 200, "up to 50 orders"),
         ("/", 200, "€29.90"),
         ("/my-orders/%ff", 400, "the address is not valid"),
+        // The parameter `products` is the minimum revision of the products that the page must show.
         ("/?products=abc", 400, "the address is not valid"),
         // The storefront does not wait for a version that may never come.
         ("/?products=999999999", 409, "try again in a moment"),

@@ -35,6 +35,7 @@ impl FairQueue {
 
     /// Waits for permits.
     pub(super) async fn acquire(&self, source: Source, count: u32) -> SemaphorePermit<'_> {
+        // All IPv6 addresses in one /64 network count as one host.
         let client = source.normalized();
         let peer = Source {
             client: None,

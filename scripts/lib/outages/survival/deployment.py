@@ -58,6 +58,7 @@ class Deployment(Site):
         self.is_etcd = is_etcd
         self.etcd = binaries.etcd()
         self.network = Network(processes, MEMBERS_MAX)
+        # The build that the scripts in scripts/chaos run, which may be unoptimized.
         self._quorate = binaries.quorate_for_chaos()
         self._certs = processes.folder / "certs"
         self.credentials = self._credentials("client") if setup.is_secure else None
@@ -236,6 +237,7 @@ class Deployment(Site):
         self.etcdctl("auth enable")
 
     def _start_proxy(self) -> None:
+        # The proxy runs in this process's network namespace, which is the members' router.
         listen = f"{ROUTER_ADDRESS}:{CLIENT_PORT}"
         if self.is_etcd:
             flags: Flags = {

@@ -260,6 +260,7 @@ fn outdated_current_file_does_not_lose_the_live_generation() {
 #[test]
 fn outdated_index_is_rejected_without_deleting_moved_values() {
     let open = |dir: &Path| {
+        // With `EngineSchema::NONE`, the engine treats all keys and values as opaque.
         ValueLog::open_verified(dir, &SledOptions::default(), EngineSchema::NONE, |_| Ok(()))
             .map(|(engine, ())| engine)
     };
