@@ -27,6 +27,7 @@ import {
   say as setText,
   span as formatTimeSpan,
 } from "./dom.js";
+// `visible` replaces invisible characters and invalid bytes with escape sequences.
 import { visible } from "./text.js";
 
 /** Interval at which the page asks for changes. */
@@ -188,6 +189,7 @@ function serviceRow({ name }) {
 }
 
 function updateService(row, service) {
+  // A reservation is the key `services/NAME`, which reserves URL paths for the service.
   const { reservation, instances, paths } = (row.service = service);
   const [[_nameLink, countLine], [pathList, pathsNote], [instanceList, noInstanceNote, expandButton]] = [...row.children].map((cell) => cell.children);
   setText(countLine, formatCount(instances.length, "instance"));

@@ -384,7 +384,8 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
         .await;
     browser.press("Cluster").await;
 
-    // The balancer's stats page, on the base port plus 2, has the reason too.
+    // The balancer's stats page, on the base port plus 2, has the reason too. The harness's
+    // `Browser` is only an HTTP client.
     let stats =
         quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
     eventually("the failed check", || async {

@@ -289,6 +289,7 @@ async fn salvage_without_users_requires_the_without_auth_flag() {
     node.kill();
 
     fixture.remove_files("store/");
+    // The root user is lost with the store. `--without-auth` disables authentication in the backup.
     fixture.assert_fails("salvage data --to new.db", "--without-auth");
     let report = fixture.salvage("data --without-auth", EXIT_PARTIAL);
     assert_eq!(report["missing_entries"], json!([{"first": 0, "last": 0}]));

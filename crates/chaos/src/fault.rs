@@ -403,6 +403,8 @@ impl Fault {
             }
         }
 
+        // Unlike `wait_until_serving`, this also waits until all nodes of a temporary cluster are
+        // voters.
         cluster.wait_until_healthy().await?;
         cluster.wait_for_frontend().await?;
         Ok(effects)

@@ -168,6 +168,7 @@ pub(crate) async fn apply_results(
         backend.set_unresponsive(is_unresponsive);
         if is_unresponsive {
             backend.http2.ping_and_close_silent();
+            // This pool waits longer for the reply, because an interruption would fail its calls.
             backend.http2_with_grace.ping_and_close_silent();
         }
 

@@ -127,7 +127,8 @@ impl Drop for StreamGuard {
 }
 
 impl Http2Connection {
-    /// Whether the backend may have closed the connection for being idle.
+    /// Whether the backend may have closed the connection for being idle. A failure more than
+    /// [`IDLE_CLOSE_WINDOW`] after its reuse must have another cause.
     pub(super) fn may_be_stale(&self) -> bool {
         self.reused_after_idle_at
             .is_some_and(|time| time.elapsed() < IDLE_CLOSE_WINDOW)

@@ -77,6 +77,8 @@ impl Http2Connection {
         let is_end_stream = body.is_end_stream();
         let sent = self.sender.send_request(head, is_end_stream);
         let (mut response, stream) = sent.map_err(|error| {
+            // Both errors mean that the request was not executed. `Closing` adds that a new
+            // connection may work.
             if error.is_go_away() || error.is_io() {
                 UpstreamError::Closing(error.to_string())
             } else {

@@ -25,6 +25,7 @@ def export_earlier_release(folder: Path) -> Path:
         'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
         'deploy | tar -x -C "$2"'
     )
+    # Unlike `output_of`, this does not capture standard error.
     stdout_of(["bash", "-c", export_script, "bash", EARLIER_RELEASE, folder], ROOT)
     return folder / "deploy/helm/quorate"
 

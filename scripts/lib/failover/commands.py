@@ -31,6 +31,7 @@ class Commands:
 
     def start(self, *words: str) -> Process:
         """Starts a command without waiting. It gets its own log, which begins with the command."""
+        # The commands have two words, such as `standby promote`. The second names the log.
         subcommand = words[1]
         process = self.processes.add(f"command-{next(self._command_numbers):03}-{subcommand}")
         process.log.write_text(f"$ quorate {' '.join(words)}\n")

@@ -38,6 +38,7 @@ def print_signal_name(number, _frame):
 
 # SIGINT ends the process at once, instead of raising KeyboardInterrupt.
 signal.signal(signal.SIGINT, signal.SIG_DFL)
+# `quorate announce` passes these signals on to the server that it runs.
 for forwarded_signal in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(forwarded_signal, print_signal_name)
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -73,10 +73,12 @@ async fn pages_show_what_a_restricted_user_may_read() {
         return;
     }
 
+    // The tour is the console's interactive tutorial.
     let with_tour = false;
     let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     browser.go("about:blank").await;
+    // Creates both users with the password `secret`. Only the first gets the root role.
     enable_auth(&console.client(), &["root"], &["bob"]).await;
     let root = console.client_with_credentials(Some(Credentials::new("root", Some("secret"))));
     write_keys(&root).await;

@@ -13,6 +13,8 @@ impl Cluster {
     /// Finds the balancer and the web apps or, for a temporary cluster, starts them with the
     /// binary of `build`. Waits until they serve requests. Servers that this process starts write
     /// their logs to `run_dir`.
+    ///
+    /// `build` selects either the binary of the initial nodes or that of this process.
     pub(crate) async fn include_frontend(
         &mut self,
         build: Build,

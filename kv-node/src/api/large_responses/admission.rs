@@ -248,6 +248,7 @@ impl MemoryLane {
     }
 
     fn try_allocate(&self, claim: &MemoryClaim) -> Option<Place> {
+        // Memory is charged to the other end of the connection, and for IPv6 to its /64 network.
         let peer = claim.source.normalized().peer;
         self.pool.place(
             peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),

@@ -322,6 +322,8 @@ pub async fn serve<S>(
                     Err(status) => status.into_http(),
                 };
 
+                // Adds the error name and the outcome to gRPC errors that lack them, such as those
+                // of tonic.
                 transport::add_missing_metadata(response.headers_mut());
                 if let Some(span) = span {
                     span.finish(&response);

@@ -382,7 +382,8 @@ pub(crate) async fn run(
 /// could then depose a leader that works.
 ///
 /// A distrusted former leader, such as one that this node cannot reach, is rejected too. It has the
-/// longest log, and would win whenever another candidate loses.
+/// longest log, and would win whenever another candidate loses. To distrust a leader is to treat it
+/// for a limited time as if its connection were lost.
 pub(crate) fn vote_rejection(
     raft: &Raft,
     leader_contact: &LeaderContact,

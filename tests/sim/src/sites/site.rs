@@ -217,6 +217,8 @@ impl Site {
             .map(|()| node)
     }
 
+    /// The failover state of the cluster, such as primary or standby. `None` without an up-to-date
+    /// leader.
     pub(super) async fn role(&self) -> Option<Role> {
         Some(self.up_to_date_leader().await?.store().with_state(role))
     }

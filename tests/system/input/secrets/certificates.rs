@@ -450,6 +450,7 @@ async fn all_programs_work_with_unusual_certificates() {
         &CertSubject::new("guest", CertForm::Version1),
         &ca,
     );
+    // The certificate that the balancer presents to the nodes must not have a common name.
     write_cert_and_key(
         &shell,
         "proxy",
@@ -476,6 +477,7 @@ async fn all_programs_work_with_unusual_certificates() {
         shell.start(&format!("m{index}"), &command)
     });
 
+    // `--seed` gives the balancer the address of a node.
     let backend = format!(
         "--seed {} --backend-cacert ca.pem --backend-cert proxy.pem --backend-key proxy.key",
         url(0)

@@ -115,7 +115,7 @@ impl FrontendServers {
     }
 
     /// Fails if the balancer's container has restarted with other URLs, because the clients keep
-    /// using the original ones.
+    /// using the original ones. A [`HarnessError`] makes a check undecided instead of violated.
     fn check_balancer_urls_unchanged(&self) -> anyhow::Result<()> {
         if let ServerRuntime::Container(container) = &self.balancer.runtime {
             let message = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
