@@ -49,7 +49,8 @@ pub struct Autopilot {
     pub min_voters: usize,
     /// `--max-voters` of the leader.
     pub max_voters: usize,
-    /// `--reap-after` of the leader; 0 if it is disabled.
+    /// `--reap-after` of the leader: how long a member must be unreachable before it is replaced or
+    /// removed. 0 if that is disabled.
     pub reap_after_ms: u64,
     /// The members, in order of their IDs.
     pub members: Vec<AutopilotMember>,

@@ -111,6 +111,7 @@ fn a_chaos_script_kills_the_leader_under_load() {
     let dir = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/chaos/kill-leader");
 
+    // `--allow-ram` permits the run even if the temporary directory is on a file system in memory.
     let output = Command::new(script)
         .args(["--rounds", "1", "--seed", "7", "--allow-ram"])
         .env("QUORATE_BINARY", quorate_path())

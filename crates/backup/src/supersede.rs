@@ -52,6 +52,7 @@ pub fn supersedes(
 
 /// When a revision was written, if the backup records that.
 fn write_time_ms(backup: &Database<File>, revision: i64) -> Result<Option<u64>, BackupError> {
+    // An author records who wrote one revision, and when. They are in order of revision.
     for group in backup.authors() {
         if let Some(author) = group?.iter().find(|author| author.revision >= revision) {
             return Ok((author.revision == revision).then_some(author.unix_ms));

@@ -246,6 +246,8 @@ async fn run_scenario(
     outln!("checking {} operations …", history.len());
     let has_other_writers = is_user_cluster || run.site.is_some();
     let settings = Settings {
+        // Skips the read-your-writes check: older releases acknowledge a write before they apply it
+        // locally.
         older_release: args.fault == Some(Scenario::Upgrade),
         ..checker_settings(&run.faults, has_other_writers)
     };

@@ -38,6 +38,7 @@ impl State {
 
     /// Rejects commands that a standby does not execute, from clients and nodes alike.
     pub(crate) fn check_standby(&self, command: &Command) -> Result<(), Error> {
+        // `As` wraps a command with its caller. It is unwrapped before this check.
         let is_rejected = match command {
             Command::Put(_)
             | Command::DeleteRange(_)

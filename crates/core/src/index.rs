@@ -66,7 +66,7 @@ impl KeyIndex {
     }
 
     /// Calls `visit` for every key from `first` on, including deleted ones, in key order, until it
-    /// returns false.
+    /// returns false. [`KeyParts`] is a key, split into a shared prefix and its own suffix.
     pub(crate) fn visit_all(
         &self,
         first: &[u8],

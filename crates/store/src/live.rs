@@ -397,7 +397,8 @@ impl LiveGeneration {
 }
 
 impl Drop for LiveGeneration {
-    /// Writes the queued items to the engine, unless the generation is abandoned.
+    /// Writes the queued items to the engine, unless the generation is abandoned, which means that
+    /// its files are about to be deleted.
     fn drop(&mut self) {
         self.queue.close(self.generation.is_abandoned());
         match &mut self.writer {

@@ -47,6 +47,7 @@ impl Session {
         }
 
         let response = Box::pin(self.send_put(args.request(value), extra)).await;
+        // If the lease is not found, the user may have given its ID in decimal, not hexadecimal.
         let response = self.add_decimal_lease_id_hint(args.lease, response).await?;
         let outcome = self.show_put(&response, args.prev_kv);
 

@@ -183,6 +183,7 @@ fn read_config_file(
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Argument>, ConfigFileError> {
     let trimmed_path = trim_and_unquote(raw_path);
+    // The path with stray spaces or quotes is used only if such a file exists.
     let file = choose_raw_or_trimmed_path("--config-file", raw_path, trimmed_path, warn)
         .unwrap_or(raw_path);
     let text = read_file(Path::new(file)).map_err(file::FileError::from);

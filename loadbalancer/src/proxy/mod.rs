@@ -58,6 +58,7 @@ pub(crate) struct Proxy {
     cdn_loop_id: HeaderValue,
     /// Only for nodes.
     service_health: Option<Arc<ServiceHealth>>,
+    /// The first seconds after the start, in which requests wait until their backends are known.
     startup: StartupPeriod,
     /// Cancelled when the balancer stops waiting for requests that may never finish.
     stream_shutdown: CancellationToken,

@@ -137,6 +137,7 @@ class ClusterPair:
 
     def check_replication(self) -> None:
         """Checks the primary's contents, and that the standby and the archive keep up with it."""
+        # A drill may have suspended MinIO, which stores the archive, for a while.
         self.minio.wait_until_resumed()
         self.wait_for_writes()
         writes = self.ledger.writes()

@@ -128,6 +128,7 @@ def _time_under_load(
     cluster: PodCluster, args: Namespace, work: Callable[[], object]
 ) -> tuple[float, Any]:
     """The duration of some work, and the results of the updates during that time."""
+    # --working-set limits how many different pods are updated.
     load_flags = [
         "--pods",
         cluster.pod_count,

@@ -2,7 +2,7 @@
 //!
 //! An announcement is a leased key that tells balancers the address of one instance of a service.
 //! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
-//! port that `$port` stands for.
+//! port that `$port` stands for. `python -m server` runs the HTTP server in `server.py`.
 
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::DeleteRangeRequest;

@@ -5,6 +5,7 @@ use super::{run_script, target::Target};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_resume_after_auth_enable_and_end_after_revocation() {
+    // The test is skipped unless etcd and its tools are installed.
     if !quorate_oracle::is_installed() {
         return;
     }

@@ -134,6 +134,7 @@ impl ReadFlags {
     ) -> Result<Restored, Failure> {
         let point = resolve_point(when)?;
         let timelines = self.timelines(archive).await?;
+        // Fails if it is unclear from which timeline the point should be restored.
         default_timeline::check_unambiguous(&timelines, point)?;
         restore_point(archive, &timelines, point, dir).await
     }

@@ -217,6 +217,7 @@ impl Announcer {
 
         let client = &self.membership.client;
         match client.announce_member(&target_url, &self.request).await? {
+            // That member is not the leader, and has named the one to ask instead.
             MemberResponse::Leader(Some(leader)) => {
                 let target_url = leader.address().ok_or(AnnounceError::NoAddress)?;
                 Ok(client.announce_member(target_url, &self.request).await?)

@@ -33,7 +33,7 @@ pub(crate) struct SourceHistory {
     log: Option<SourceLog>,
 }
 
-/// The applied part of a primary's log.
+/// The applied part of a primary's log. A term's ID is a random number that its leader chose.
 #[derive(Clone, Serialize, Deserialize)]
 struct SourceLog {
     incarnation: u64,

@@ -216,6 +216,7 @@ async fn run_until_stopped(
         (Some(_), _) if needs_other_directory => Ok(StopReason::RestartNeeded(
             "this subdirectory belongs to a member that was removed while it was down".to_owned(),
         )),
+        // The disk became full during a write, so the store accepts no more until it is reopened.
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(StopReason::RestartNeeded(fault.to_string()))
         }

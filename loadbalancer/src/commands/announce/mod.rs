@@ -87,7 +87,8 @@ impl Announcer {
     /// Runs until the command has ended or, without one, until this process is asked to stop.
     /// Returns the exit code.
     ///
-    /// The program must call [`run_helper`] when it starts, and have no other child processes.
+    /// The program must call [`run_helper`] when it starts, because it runs copies of itself to
+    /// start the command and to clean up after it. It must have no other child processes.
     ///
     /// # Errors
     /// [`Failure`].

@@ -33,6 +33,7 @@ class Balancer:
         ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
         listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
         seed = f"{HOST}:{self.cluster.nodes[0].client_port}"
+        # --web-routes routes requests by the paths that services announce in the store.
         arguments = ["--web-routes", "--seed", seed, *flag_arguments(listeners | (flags or {}))]
         self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
 

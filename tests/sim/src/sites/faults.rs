@@ -31,6 +31,7 @@ impl World {
     pub(super) async fn inject_faults(&self) {
         loop {
             self.sleep_random_ms(2_000..25_000).await;
+            // A drill pauses the faults by taking this lock for writing.
             let _fault_running = self.fault_lock.read().await;
             self.fault_count.set(self.fault_count.get() + 1);
 

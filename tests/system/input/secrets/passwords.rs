@@ -303,6 +303,8 @@ async fn a_root_password_in_the_environment_prevents_only_a_new_cluster() {
     let port = reserve_ports(2);
     let node = format!("quorate node {}", member_flags("http", port));
 
+    // With these variables, Bitnami's image of etcd enables authentication. A node does not, so it
+    // refuses to create a cluster that would be open to all clients.
     for variable in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
         let mut refused = shell.start(variable, &format!("env {variable}=hunter2 {node}"));
         assert!(!refused.wait_for_exit(DEADLINE).await.success());

@@ -120,6 +120,7 @@ async fn serve_stream(
     })?;
     session.require_cluster_not_retired()?;
 
+    // `None` if the node has reached its limit of watch streams.
     let feed = session.node().hub().feed();
     let feed = feed.ok_or_else(|| reject_watch(&session))?;
     let watch_stream = WatchStream::new(session, requests, feed);

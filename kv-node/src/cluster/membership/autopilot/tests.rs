@@ -40,6 +40,8 @@ const ADDED_NEVER_STARTED: char = 'p';
 /// | --- | --- | --- |
 /// | silent | `!` | `?` |
 /// | stalled | `#` | `~` |
+///
+/// A stalled member responds, but stores none of the entries that it lacks.
 fn parse_roster(words: &str) -> Roster {
     let peers = words.split_whitespace().enumerate().map(|(id, word)| {
         let kind = word.chars().next().unwrap();
