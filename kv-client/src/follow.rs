@@ -77,6 +77,7 @@ impl Follow {
     }
 
     async fn list_and_watch(&mut self) -> Result<Followed, Error> {
+        // The prefix itself, or `\0` if it is empty, because servers reject an empty key.
         let key = prefix_start(&self.prefix);
         let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {

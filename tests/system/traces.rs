@@ -192,6 +192,7 @@ struct Server {
 }
 
 impl Server {
+    /// Starts a balancer that forwards HTTP requests to `backend`, its web app (`--web-seed`).
     async fn start_balancer(backend: &Collector, variables: &[&str]) -> Server {
         Server::start(variables, |port| {
             format!(

@@ -238,6 +238,7 @@ impl Registry {
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
     pub(crate) async fn check_quorum(&self) -> Result<(), StoreError> {
         let request = RangeRequest {
+            // Any linearizable read needs a quorum. This key is only a prefix, so it has no value.
             key: BY_NAME.into(),
             keys_only: true,
             ..RangeRequest::default()

@@ -55,6 +55,7 @@ impl PendingUpgrade {
         {
             let (head, body) = response.into_parts();
             *self.0.lock() = Some((upgrade, body, guard));
+            // hyper gets an empty body instead.
             return Response::from_parts(head, ResponseBody::Builtin(None));
         }
         ResponseBody::wrap_response(response, guard)

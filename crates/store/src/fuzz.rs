@@ -123,6 +123,7 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     sample_stores()
         .map(|(store, _)| {
             let view = store.snapshot().expect("nothing fails in memory");
+            // `Plain` sends records uncompressed, and `Packed` compressed as they are in the store.
             [SnapshotEncoding::Plain, SnapshotEncoding::Packed].map(|encoding| {
                 let resume_from = None;
                 let chunks = view
@@ -273,6 +274,7 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     for (key, value) in &mut pairs {
         // The envelope precedes the payload: a layout byte and the checksum.
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
+        // Blocks of store format 4 consist of separately compressed frames.
         let is_framed = value.first() == Some(&(Layout::Frames as u8));
         let layout = if is_framed {
             Layout::Frames

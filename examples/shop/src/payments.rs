@@ -126,6 +126,7 @@ impl Payments {
                     let id = task.value.request_id.clone();
                     let task = task.clone();
                     let processing = async move { payments.process_task(&task, &leadership).await };
+                    // The worker logs and sends the ID of the request that placed the order.
                     workers.spawn(RequestId::scope(id, processing));
                 }
             }

@@ -34,6 +34,7 @@ const EXPECTED_PREFIXES: [&str; 8] = [
     "revisions.",
     "wal",
     "store",
+    // The directory of self-signed certificates.
     "fixtures",
     RESTORE_FILE,
     "lost+found",
@@ -506,6 +507,7 @@ fn remove_log_files(log: &Path) -> io::Result<()> {
 /// readable.
 fn make_private(path: &Path) {
     let path_shown = path.display();
+    // Entries with other names do not belong to the node, and keep their permissions.
     let was_accessible = deny_other_users(path, |name| {
         EXPECTED_PREFIXES
             .iter()

@@ -73,6 +73,7 @@ def key_counts(highest: int) -> list[int]:
 def _measure(args: Namespace) -> None:
     quorate = binaries.quorate()
     node_commands = {
+        # Without a version, this is the release of etcd that CI compares with.
         "etcd": [str(binaries.etcd(version=None)), QUOTA_FLAG],
         "quorate": [str(quorate), "node", QUOTA_FLAG],
     }

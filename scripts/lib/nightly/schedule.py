@@ -43,6 +43,7 @@ class Schedule:
             section.name,
             self.journal.seed,
             self.folder / section.name,
+            # The name of the deliberate bug that --plant enables, or None in a normal run.
             self.journal.plant,
             lambda: share_seconds - record.seconds,
         )
@@ -50,6 +51,7 @@ class Schedule:
         # A section returns either a fixed list of steps or an endless iterator.
         has_fixed_steps = isinstance(steps, list)
         if has_fixed_steps:
+            # A step's amount is its work in the section's unit, such as seeds.
             record.total = sum(step.amount or 0 for step in steps) or None
 
         finished_steps = {result.step for result in record.results}

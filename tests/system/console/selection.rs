@@ -30,6 +30,7 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
         return;
     }
 
+    // The console's guided tour would start a background load.
     let with_tour = false;
     let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;

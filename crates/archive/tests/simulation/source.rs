@@ -162,6 +162,7 @@ impl Cluster for SourceCluster {
         self.cluster_id
     }
 
+    /// Every cluster but the first counts as restored from another, and so may add a timeline.
     fn is_descendant(&self) -> bool {
         self.cluster_id != FIRST_CLUSTER_ID
     }

@@ -135,6 +135,7 @@ impl Cluster {
         self.guests.retain(|guest| guest.name != name);
         self.clean_up_removed_node(&name).await?;
 
+        // A demo keeps a list of its guests, to remove at its next start those that a run has left.
         if let Deployment::Demo(demo) = &self.deployment {
             guest_list::unregister(&demo.dir, &name)?;
         }

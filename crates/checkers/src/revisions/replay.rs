@@ -188,6 +188,7 @@ fn collect_reads(
             None => ExpectedState::from_record(record).is_some(),
         };
         if shows_state {
+            // `as_of` is the revision to read at, if the request names one.
             reads.push((record.request.as_of().unwrap_or(answer.revision), index));
         }
     }

@@ -124,6 +124,7 @@ fn collect_write_starts(history: &[Record]) -> Vec<TimedRevision> {
 pub(super) fn writers_by_revision(history: &[Record]) -> Result<HashMap<u64, usize>, String> {
     let mut writers: HashMap<u64, usize> = HashMap::new();
     for (index, record) in history.iter().enumerate() {
+        // Any successful request has an `answer`, but only a KV operation has a `CallResponse`.
         let (Some(answer), Some(response)) = (record.answer(), CallResponse::from_record(record))
         else {
             continue;

@@ -102,6 +102,7 @@ impl DiskDir {
         for &generation in existing_generations.iter().rev() {
             match self.open_engine(generation, &verify_complete) {
                 Ok((engine, verified)) => {
+                    // Logs the warning, and records it for the node's status.
                     incidents::warn(
                         &self.dir,
                         format!("continuing with the verified generation {generation}: {reason}"),

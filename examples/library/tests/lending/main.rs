@@ -38,6 +38,8 @@ impl Library {
         let port = kv_process::ports::reserve(64).unwrap();
         let url = format!("http://127.0.0.1:{}", port + 1);
 
+        // Instead of its sample web apps, the demo runs the programs of `--run`, and serves the
+        // static files of `--web-files`. With `--ephemeral`, it keeps no data.
         let flags = ["demo", "--no-web-apps", "--ephemeral", "--nodes=1"];
         let mut arguments = flags.map(str::to_owned).to_vec();
         arguments.push(format!("--base-port={port}"));

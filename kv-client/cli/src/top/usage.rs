@@ -122,6 +122,7 @@ fn watch_and_lease_lines(usage: &Usage) -> Vec<Line<'static>> {
     for ((kind, name), counts) in clients {
         let [watches, leases] = [counts.watches, counts.leases]
             .map(|count| count.map_or_else(String::new, |count| count.to_string()));
+        // Only a client of the kind `unknown` has no name.
         let name = escape_controls(if name.is_empty() { kind } else { name });
         lines.push(Line::from(format!("{watches:>8} {leases:>7}  {name}")));
     }

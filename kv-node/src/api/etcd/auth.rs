@@ -95,6 +95,7 @@ impl AuthService {
         session: &Session,
         password: String,
     ) -> Result<Option<PasswordHash>, ApiError> {
+        // Passwords wait in a bounded queue, and a full queue is recorded as a rejection.
         let hashing = self
             .api
             .node()
@@ -214,6 +215,7 @@ impl AuthService {
         session: &Session,
         _request: pb::AuthEnableRequest,
     ) -> Result<pb::AuthEnableResponse, ApiError> {
+        // The secret with which nodes sign tokens.
         let secret = Secret(rand::random());
         let header = self
             .propose_change(session, AuthCommand::Enable { secret })

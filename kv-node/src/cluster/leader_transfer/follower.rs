@@ -24,6 +24,8 @@ impl LeaderTransfer {
     pub(super) async fn monitor_leader(&self, leader_contact: &LeaderContact) {
         test_only_bug!("useless-leader-stays" => return);
         let timeouts = self.0.network.timeouts();
+        // Small probes succeed even on links with a low bandwidth. `request.limit` is the time in
+        // which a probe should succeed.
         let mut request = ProbeRequest::new(CheckKind::Small, timeouts.tick());
         let mut false_alarm_until = Instant::now();
         let mut health = self.0.health.subscribe();

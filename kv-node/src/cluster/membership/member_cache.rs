@@ -20,6 +20,7 @@ pub(crate) async fn run_member_cache(
     network: Network,
     local_node: Arc<Mutex<LocalNode>>,
 ) {
+    // Watches Raft's server metrics, but ignores changes of the leader's contact time.
     let mut watcher = RoleWatcher::new(&raft);
     loop {
         let (members, voters) = {

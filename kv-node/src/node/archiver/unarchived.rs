@@ -116,6 +116,7 @@ pub(crate) async fn wait_for_upload(store: &Store) {
 /// Whether the cluster has an archive, by the flags or by its configuration. A member that merely
 /// lacks the flag also keeps the revisions, until it is restarted with it.
 fn has_archive(node: &Node, options: &ArchiveAndStandbyOptions) -> bool {
+    // `stops_archiving` is set by `--archive none`.
     options.archive.is_some()
         || (node.cluster_config().archive.is_some() && !options.stops_archiving)
 }

@@ -177,6 +177,7 @@ impl OutageFault {
             OutageFault::Cut((from, to)) => injector.net.cut(&[(to_host(from), to_host(to))]),
             OutageFault::Killed(node) => cluster[to_host(node)].crash(CrashKind::Process),
             OutageFault::PoweredOff(node) => {
+                // The seed determines which unsynced writes are lost or torn.
                 cluster[to_host(node)].crash(CrashKind::Power(injector.seed))
             }
             OutageFault::Frozen(node) => {

@@ -60,6 +60,7 @@ impl World {
     pub(super) fn mark_lagging_members_affected(&self, order: &[Host]) -> CheckResult {
         let is_intact = |host: &Host| self.role(*host) == Role::Intact;
         let running = self.hosts().filter(|host| self.should_run(*host)).count();
+        // A machine with a foreign volume has the data of another cluster, and cannot take part.
         let starting = order
             .iter()
             .copied()
