@@ -115,6 +115,7 @@ export async function restoreToMoment(app, prefix) {
 async function revert(app, key, isPrefix, toRevision) {
   const path = `/v1/revert?${scope(key, isPrefix)}&to=${toRevision}`;
   const effectText = isPrefix ? "All keys with this prefix are restored to their values" : "The key is restored to its value";
+  // `quorate` returns null for a key with the byte 0, which no shell argument can contain.
   const commandLine = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${toRevision}`) ?? curl(path, "-X POST");
   try {
     return await previewAndApply(app, path, {

@@ -97,6 +97,7 @@ export function editable(value) {
  * @type {(value: Uint8Array, kubernetesText: string | null) => HTMLElement}
  */
 export function viewer(value, kubernetesText) {
+  // A byte that is not UTF-8 becomes a lone surrogate in `text`, which `isUtf8` detects.
   const text = fromBytes(value);
   const json = indented(text);
   const asText = () => marked(hasOnlyCrlf(text) ? text.replaceAll("\r", "") : text);

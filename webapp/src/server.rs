@@ -26,7 +26,8 @@ const RESERVED_FILES: usize = 64;
 const REQUESTS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// The HTTP/2 flow-control window: how much of a request a client can send before the app reads it.
 const WINDOW_BYTES: u32 = 64 << 10;
-/// Time that requests in flight have to finish on shutdown: longer than a registration can take.
+/// Time that requests in flight have to finish on shutdown: longer than registering a name in the
+/// store can take.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The address could not be bound.

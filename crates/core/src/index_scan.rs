@@ -75,6 +75,7 @@ impl State {
         let mut next_key = None;
         self.index.visit_all(first, |parts, history| {
             key.clear();
+            // The index stores a key in two parts: a shared prefix and its own suffix.
             parts.append_to(&mut key);
             if !keys.contains(&key) {
                 return false;

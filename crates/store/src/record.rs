@@ -59,6 +59,7 @@ impl<'a> RecordView<'a> {
                 let key = take_bytes(input, key_length)?;
                 let create_revision = take_i64(input)?;
                 let version = take_i64(input)?;
+                // A lease ID can be negative, which `take_i64` would reject.
                 let lease = take_varint(input)?.cast_signed();
                 Ok(RecordView::Put {
                     key,

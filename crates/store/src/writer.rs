@@ -252,6 +252,7 @@ impl EngineWriter {
                 meta.applied = Some(point.clone());
                 meta.compacted = *compacted;
             }
+            // The key index is saved in parts, and `IndexSaved` follows the last one.
             StoreChange::IndexPart { part, keys } => {
                 saved_index::put_part(*part, keys, &mut self.builder.compressor, meta, batch);
             }
@@ -334,7 +335,7 @@ fn put_metadata(
     Ok(())
 }
 
-/// Fails the queue when revisions, which wakes all threads that wait for the writer.
+/// Fails the queue when dropped, which wakes all threads that wait for the writer.
 struct WriterExitGuard(Arc<WriteQueue>);
 
 impl Drop for WriterExitGuard {

@@ -161,6 +161,7 @@ pub(super) fn describe_restored_member(
             urls,
             listen: from_flags.peer.listen,
             is_derived: false,
+            // Remember the outdated flag, so that it has no effect until its value changes.
             stale: if is_peer_urls_flag_outdated {
                 from_flags.peer.urls
             } else {

@@ -137,6 +137,7 @@ impl ReadIndex {
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.commit_interest.record_request();
         let started_at = Instant::now();
+        // A node is isolated if it has long been without a reachable leader, or behind it.
         let index = if self.leadership.is_isolated() {
             Err(ReadBarrierError::NoLeader)
         } else {
@@ -452,6 +453,8 @@ impl ReadIndexWorker {
             Leader::Remote(id, member) => {
                 let client = self.network.forwarding_client(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
+                // The request carries the ID of the term that this node follows, so that no other
+                // leader answers it.
                 let term_history = self.network.history();
                 let mut request = request_for_leader(ReadIndexRequest {}, term_history);
                 if let Some(term_ack) = self.term_acks.current() {

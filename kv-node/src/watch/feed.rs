@@ -379,6 +379,7 @@ impl Feed {
                 |key: &[u8]| self.lagging.has_match(key),
                 HISTORY_LIMITS,
             )?;
+            // Interning shares the events that other feeds already hold.
             Ok(self.hub.intern_events(history))
         })
     }

@@ -224,6 +224,7 @@ fn a_write_removes_the_page_unless_it_certainly_had_no_effect() {
     assert!(!page_survives(|slot| slot.handle_error(ProxyError::Timeout)));
     assert!(!page_survives(|slot| drop(slot)));
     assert!(page_survives(|slot| respond(slot, 403, &[], "")));
+    // `Full` means that all backends were at their limit, so the write was never sent.
     assert!(page_survives(|slot| slot.handle_error(ProxyError::Full)));
 }
 
@@ -265,6 +266,7 @@ async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
     ] {
         let mut cache = Cache::default();
         let request = TestRequest::get(&[]);
+        // Each permit is one byte for bodies that are still arriving.
         cache.recording_memory = Arc::new(Semaphore::new(memory_bytes));
         let body = StreamBody::new(futures::stream::iter([data(), last_frame]));
         let (name, value) = CACHEABLE_HEADER;

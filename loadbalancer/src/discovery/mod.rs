@@ -258,6 +258,8 @@ impl Discovery {
             .chain(&announced_hosts)
             .cloned()
             .collect();
+        // An announced host that has never been resolved is not logged here, because
+        // `add_instances` reports it as a rejection.
         self.names
             .resolve(all_hosts.clone(), &announced_hosts)
             .await;
@@ -420,6 +422,8 @@ impl Discovery {
     /// Adds the addresses of members that no seed resolves to.
     async fn add_members(&mut self, candidates: &mut Candidates) {
         let seeds: Vec<SocketAddr> = candidates.keys().copied().collect();
+        // A member's loopback address is used only if a seed has one too, because then everything
+        // runs on one machine.
         let has_loopback_seed = seeds.iter().any(|addr| addr.ip().is_loopback());
         let seed_member_ids: BTreeSet<u64> = seeds
             .iter()

@@ -67,6 +67,7 @@ impl ScriptedBackend {
     pub(crate) async fn with_config(config: loadbalancer::Config) -> ScriptedBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let fixture = Fixture::start(config).await;
+        // `test_config` makes the balancer look up its web backends under the host name `apps`.
         fixture
             .resolver
             .set("apps", [listener.local_addr().unwrap()]);

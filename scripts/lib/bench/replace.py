@@ -50,6 +50,7 @@ def initial_data(mib: int, pods: int | None) -> DataSet:
     """The data to write first: `pods` pods of about 3 KiB each, or else `mib` of values."""
     if pods:
         return DataSet(f"{pods} pods", pods * 3 // 1024, f"kube create --pods {pods} --watchers 0")
+    # --fill writes every key once before the measurement, which --total limits to one put.
     keys = (mib << 20) // VALUE_BYTES
     return DataSet(
         f"{mib} MiB",
@@ -96,6 +97,7 @@ def _measure(args: Namespace) -> None:
     new_node_folder = temporary_folder("replace", args.newcomer) if args.newcomer else nullcontext()
     with (
         new_node_folder as new_folder,
+        # The nodes use --join, so that an empty node can join as a new member.
         start_empty_cluster(command, quorate, joins=True) as cluster,
     ):
         leader = cluster.leader()

@@ -40,6 +40,7 @@ def _run(args: argparse.Namespace) -> None:
         with trial.running_cluster(_store_kind("quorate"), kubernetes_dir) as cluster:
             _run_namespace_restore_page(cluster, kubernetes_dir)
     elif args.command == "preflight":
+        # Checks that kubeadm accepts Quorate as an external etcd.
         preflight.check(kubernetes_dir)
     elif args.command == "up":
         _run_until_interrupted(_store_kind(args.stores[0]), kubernetes_dir)
@@ -170,6 +171,7 @@ def _run_namespace_restore_page(cluster: trial.Cluster, kubernetes_dir: Path) ->
         "PATH": f"{kubernetes_dir}:{os.environ['PATH']}",
         "QUORATE_BINARY": cluster.store.kind.node_command[0],
     }
+    # With --here, the page runs against the cluster that the environment variables name.
     command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / NAMESPACE_RESTORE_PAGE)]
     env = os.environ | _client_environment(cluster) | program_variables
     if subprocess.run(command, env=env, check=False).returncode != 0:

@@ -53,7 +53,10 @@ class Drill:
         prefix: str = "n",
         has_network: bool = False,
     ) -> DrillCluster:
-        """Creates a cluster without starting it, and points all later commands at it."""
+        """Creates a cluster without starting it, and points all later commands at it.
+
+        With `has_network`, each member gets a network namespace, so that its links can be impaired.
+        """
         names = [f"{prefix}{number + 1}" for number in range(size)]
         cluster = DrillCluster(
             self.processes,

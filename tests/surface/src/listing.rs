@@ -121,6 +121,7 @@ impl Listings {
         );
 
         let released: Entries = listings.values().flatten().cloned().collect();
+        // A shape lists all members of an exhaustive type, or the required ones of a trait.
         if matches!(kind, Kind::Shapes) {
             shapes::compare(&released, current)?;
         }

@@ -114,6 +114,7 @@ async fn chaos_keeps_the_web_apps_and_never_passes_without_them() {
     for fault in ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp"] {
         assert_chaos_run(&project, fault, EXIT_PASSED, "PASSED");
     }
+    // "site closed for" precedes the downtime of the web site in the report.
     for fault in ["kill-balancer", "restart-balancer"] {
         assert_chaos_run(&project, fault, EXIT_PASSED, "site closed for ");
     }

@@ -104,6 +104,7 @@ impl Target {
             format!("--listen-client=127.0.0.1:{port}"),
             format!("--listen-http=127.0.0.1:{}", port + 1),
             format!("--listen-stats=127.0.0.1:{}", port + 2),
+            // The nodes that the balancer contacts first.
             format!("--seed={}", cluster.addresses()),
             // Under the load of `etcdctl check`, a node that is not optimized can miss a health
             // check on a busy machine.

@@ -134,6 +134,7 @@ impl StoreDir {
         sled_options: SledOptions,
         format_if_created: u32,
     ) -> Result<StoreDir, OpenError> {
+        // `UNCOMPRESSED_FORMAT` is format 3.
         assert!(
             (UNCOMPRESSED_FORMAT..=NEWEST_FORMAT).contains(&format_if_created),
             "format {format_if_created} cannot be written"
@@ -334,7 +335,7 @@ impl StoreDir {
         Ok((Arc::new(engine), generation))
     }
 
-    /// Makes a generation the live one, with `durable_index` as its durable index.
+    /// Makes a generation the live one. `durable_index` is the log index up to which it is durable.
     pub(crate) fn switch_generation(
         &self,
         generation: &Generation,

@@ -186,6 +186,7 @@ impl SalvagedLog {
         let mut bytes =
             self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
         if !is_checksum_valid(checksum_seed, offset, &bytes) {
+            // This can repair a single flipped bit.
             correct_record(&mut bytes, checksum_seed, offset);
         }
 

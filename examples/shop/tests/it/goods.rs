@@ -64,7 +64,8 @@ pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
             "category=&price=30&quantity=&picture=&image_url=&description=",
             json!({"price": 30.0}),
         ),
-        // The form in a row of the product list.
+        // The form in a row of the product list. It also sends the values that the page showed, as
+        // `expected_*`, so that concurrent changes are detected.
         (
             "price=30&quantity=7&expected_price=30&expected_quantity=35",
             json!({"quantity": 7}),

@@ -65,6 +65,7 @@ pub(crate) struct Proposer {
     pending_kib_permits: Arc<Semaphore>,
     /// Calls from other nodes that are in progress.
     forwarded_calls: TaskTracker,
+    /// The latency of writes. Snapshot transfers are throttled when it rises.
     write_stats: WriteStats,
     space: SpaceMonitor,
     cluster_clock: ClusterClock,

@@ -24,6 +24,7 @@ impl Node {
     /// Whether the cluster is new, and is about to become a standby. A write would make it a second
     /// primary instead.
     pub(crate) fn is_becoming_standby(&self) -> bool {
+        // `--standby-of` names the cluster to replicate.
         self.inner.has_standby_of_flag
             && self
                 .inner

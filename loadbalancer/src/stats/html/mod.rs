@@ -99,6 +99,8 @@ fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links
         Escaped(&address)
     );
 
+    // `address` has the host that the browser visited and the published port, so it can differ from
+    // the address that is bound.
     if address != pool.listen {
         let _ = write!(
             out,

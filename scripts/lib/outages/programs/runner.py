@@ -26,6 +26,7 @@ CA, CERT, KEY, PASSWORD = (
     os.environ.get(f"CLIENT_{name}", "") for name in ["CACERT", "CERT", "KEY", "PASSWORD"]
 )
 IS_SECURE = bool(CA)
+# Whether the servers have the call `KV/RangeStream`, which etcd lacks before 3.7.
 HAS_RANGE_STREAM = bool(os.environ["HAS_RANGE_STREAM"])
 # Only set if tokens expire within the test.
 TOKEN_TTL_SECONDS = int(os.environ.get("TOKEN_TTL_SECONDS", "0"))

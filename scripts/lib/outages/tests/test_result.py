@@ -31,6 +31,7 @@ class FaultImpactTest(unittest.TestCase):
             measure(observations, healthy=[1, 2]).violation(pause_seconds_max=3),
             "clients were not served for 5.0 s",
         )
+        # Member 0 serves nothing, so its pause lasts until the fault ends.
         self.assertEqual(str(measure(observations, healthy=[0])), "until the repair")
 
     def test_without_healthy_members_any_may_serve(self):

@@ -50,6 +50,7 @@ def a_firewall_closes_a_peer_port(drill: Drill) -> None:
 
 @scenario("QuorateMemberBehind")
 def a_member_no_longer_exists(drill: Drill) -> None:
+    # With --reap-after=0, the leader never removes an unreachable member by itself.
     cluster = drill.create_cluster({"reap-after": 0}).start_all()
     dead_node = cluster.add("n4")
     cluster.start_node(dead_node)
@@ -91,8 +92,8 @@ def a_link_loses_packets(drill: Drill) -> None:
     )
 
     drill.wait_for_output("quorate member list", pattern=f"{receiver_id} .* {node.name} ")
-    # The leader's wrapper is a command prefix that runs the ping in its network namespace, which
-    # stands for its machine.
+    # The leader's command prefix runs the ping in its network namespace, which stands for its
+    # machine.
     ping_placeholders = {
         "ping": " ".join([*cluster.command_prefixes[cluster.leader()], "ping"]),
         "HOST": node.host,

@@ -70,6 +70,7 @@ fn draw_crash(random: &mut Random, nodes: usize) -> Fault {
         nodes: vec![node],
         for_ms,
         chance: torn_writes_seed,
+        // Cut the power right after a client has received the response to a write.
         after_write: true,
     }
 }

@@ -115,6 +115,7 @@ impl Server {
             .expect("the temporary folder can be written");
 
         Server {
+            // With supervision, an exit goes to `take_exit` instead of to the verdict.
             machine: machine.with_supervision(),
             images: Vec::new(),
             is_founder: host < setup.cluster.nodes,
@@ -349,6 +350,7 @@ impl World {
         self.check_exit(host, exit)?;
 
         match exit {
+            // The real program would start its node again at once, without a supervisor.
             Exit::Restart(reason) => {
                 self.trace
                     .log(format_args!("node {host} restarts: {reason}"));

@@ -14,6 +14,7 @@ use crate::overview::{attribution::Attribution, messages::StateResponse};
 pub(in crate::overview) use audience::Audience;
 
 pub(in crate::overview) struct SharedResourceInput<'a> {
+    /// The usage of the store by key prefix and by client.
     pub attribution: &'a Attribution,
     /// The name and the response of each member that has just responded.
     pub responses: Vec<(&'a str, &'a StateResponse)>,
@@ -22,6 +23,7 @@ pub(in crate::overview) struct SharedResourceInput<'a> {
 
 impl SharedResourceInput<'_> {
     /// Adds the cause to the findings about a full store, and appends those about applications.
+    /// `audience` decides whether they may contain names, which only root may see.
     pub(in crate::overview) fn extend_findings(
         &self,
         findings: &mut Vec<Finding>,

@@ -28,6 +28,8 @@ enum Cause {
     RejectedWrite,
 }
 
+/// `attribution` is the usage of the store by key prefix and by client. `audience` decides whether
+/// the findings may name a prefix, which only root may see.
 pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Vec<Finding> {
     if attribution.are_quotas_suspended && !attribution.quotas.is_empty() {
         return vec![Finding::warning(

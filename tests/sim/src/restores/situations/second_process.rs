@@ -26,6 +26,7 @@ impl World {
         }
 
         let copy = self.add_machine(Role::Outsider);
+        // The copy gets the same `--name` as the original member.
         self.configure_as_copy(copy, original);
         // Data that is lost within `inject_destructive_faults` is not blamed on the nodes.
         self.inject_destructive_faults(|| self.replace_disks(copy, disks))?;
