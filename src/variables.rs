@@ -10,7 +10,9 @@ use kv_process::{child::EXIT_WITH_PARENT, settings};
 /// `cargo run` passes on.
 const VARIABLES_WITHOUT_FLAG: [&str; 4] = [
     EXIT_WITH_PARENT,
+    // Limits a node's memory for responses.
     "QUORATE_READ_MEMORY_BYTES",
+    // Gives the path of a new backup to the `--backup-command` of a node.
     "QUORATE_BACKUP",
     "QUORATE_COMMIT",
 ];

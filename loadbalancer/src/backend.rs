@@ -232,6 +232,7 @@ impl Backend {
     /// Whether it can be tried if no backend is usable.
     #[must_use]
     pub(crate) fn is_last_resort(&self) -> bool {
+        // Unlike a node, a service is not tried while it is ejected for refusing connections.
         let is_service = self.kind == Kind::Web;
         self.health.lock().is_last_resort(is_service)
     }

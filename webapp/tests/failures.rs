@@ -265,6 +265,7 @@ async fn a_form_waits_for_space_and_names_the_cause() {
         assert_eq!(status, 503);
         for expected in [
             outcome,
+            // Tells the page's script that the registration is still pending.
             "data-registering",
             "database space exceeded",
             "value=\"Ada\"",

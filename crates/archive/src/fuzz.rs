@@ -156,6 +156,7 @@ fn check_changes(changes: &Changes) {
     );
 
     // Truncating them at a time leaves no record beyond their new end.
+    // `read_ms` is the Unix time at which the changes were read from the cluster.
     let unix_ms = changes.read_ms / 2;
     let mut truncated = changes.clone();
     truncated.end_at(no_revision_limit, unix_ms);
@@ -166,7 +167,8 @@ fn check_changes(changes: &Changes) {
             .all(|(record_revision, _)| record_revision.main <= truncated.to.revision)
     );
 
-    // Convert the changes to the form in which a standby applies them.
+    // Convert the changes to the form in which a standby applies them. The secret is the key with
+    // which it would sign tokens.
     if let Ok((copied, _)) = changes
         .clone()
         .into_copy(SharedMetadata::default(), Secret([1; 32]))

@@ -73,6 +73,7 @@ async fn check_members_unchanged(cluster: &Cluster, before: &[Member]) -> anyhow
         let now = list_members(cluster).await;
         match now {
             Ok(now) if member_names(&now) == member_names(before) => return Ok(()),
+            // A cluster is temporary if this run has started it.
             Ok(now) if !cluster.is_temporary() && keeps_size_and_fault_tolerance(before, &now) => {
                 return Ok(());
             }

@@ -10,6 +10,7 @@ pub(crate) struct WatchSession<'a> {
     pub(crate) record: &'a Record,
     pub(crate) watch_id: u64,
     pub(crate) keys: &'a Keys,
+    /// The positions of the watched keys among the sorted keys of the history.
     pub(crate) key_ids: Range<KeyId>,
     pub(crate) prev_kv: bool,
     /// The first revision to watch.

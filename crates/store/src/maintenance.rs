@@ -4,6 +4,8 @@
 //! A sweep removes compacted records, first from the key index and then from the storage engine.
 //! Its backlog is the records that it has removed from the index, but not yet from the engine. An
 //! open snapshot pins the compacted records, which pauses the sweep.
+//!
+//! Both work on the [`LiveGeneration`], the copy of the store's data that is currently open.
 
 use kv_core::Effects;
 

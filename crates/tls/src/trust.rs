@@ -113,7 +113,7 @@ enum Purpose {
 }
 
 impl TrustStore {
-    /// Reads the certificates of a file.
+    /// Reads the certificates of a file. `flag` is the command-line flag that messages name for it.
     ///
     /// # Errors
     /// If it cannot be read, or one of them is invalid.

@@ -92,6 +92,7 @@ impl Session {
         }
 
         let mut screen = Screen {
+            // Escape the control characters in the report's texts before they reach the terminal.
             cluster: escape_report(&cluster),
             ..Screen::default()
         };

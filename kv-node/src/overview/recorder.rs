@@ -195,6 +195,7 @@ fn observe(node: &Node) -> Observation {
         }
     });
 
+    // Shared events, such as outages, are noticed by one member and passed on to the others.
     let events = node.instruments().timeline().shared_events();
     Observation {
         // A new node hears the leader before it knows the names.

@@ -88,6 +88,7 @@ def peaks_by_period(samples: list[dict[str, float]]) -> Figures:
 def run(
     node_commands: dict[str, list[str]], quorate: Path, args: Namespace, results: Results
 ) -> bool:
+    """Returns whether the run has passed, which is always true: a failure raises an exception."""
     with ExitStack() as stack:
         clusters = {
             system: stack.enter_context(_cluster_under_load(command, quorate))

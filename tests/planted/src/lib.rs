@@ -315,11 +315,14 @@ pub const MULTI_SITE_MISTAKES: [Mistake; 18] = [
 /// mistake needs no such flag.
 pub fn flag_for(mistake: &str) -> Option<&'static str> {
     match mistake {
+        // `--aimed` repeats one fault that random plans rarely cause at the right moment.
         "flushed-early" => Some("--aimed=power-cuts"),
         "read-joins-old-round" => Some("--aimed=late-read-index"),
         "openraft-times-elections" => Some("--busy"),
+        // `--outage` checks that a healthy majority serves while faults last.
         "useless-leader-stays" => Some("--outage"),
         "quota-ignores-compaction" => Some("--quotas"),
+        // `--restores` simulates lost, restored and copied disks, and recoveries.
         "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
             Some("--restores=disks")
         }

@@ -1,4 +1,5 @@
-//! The short form of `scripts/chaos/power-cut`.
+//! A short run of `scripts/chaos/power-cut`, which simulates a power cut under load in each round,
+//! and checks that the nodes come back with all acknowledged writes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

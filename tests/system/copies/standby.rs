@@ -21,6 +21,7 @@ const CURRENT_REVISION: i64 = 0;
 const ANY_REVISION: i64 = 0;
 const ONE_NODE: usize = 1;
 const THREE_NODES: usize = 3;
+/// `Site::start` adds its flags to those of the site's earlier starts.
 const NO_NEW_FLAGS: &str = "";
 
 /// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.

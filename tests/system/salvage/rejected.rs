@@ -31,6 +31,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             true,
         ),
         (
+            // `--mark-compacted` requires `--bump-revision`.
             "snapshot restore out.db --mark-compacted --data-dir d",
             "d",
             true,
@@ -41,6 +42,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             true,
         ),
         ("snapshot restore out.db --to x --name f", "f.quorate", true),
+        // With `--must-exist`, a missing backup counts as a failed restore.
         ("snapshot restore --must-exist --data-dir g", "g", true),
         // The file name is missing if a script found no backup. It may then start a new cluster.
         ("snapshot restore --data-dir h", "h", false),

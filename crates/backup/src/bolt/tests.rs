@@ -13,6 +13,7 @@ use super::{
 const REVISION_KEY_BYTES: usize = 17;
 
 fn write_database(buckets: &BTreeMap<String, Pairs>) -> Vec<u8> {
+    // An outline is a bucket's leaves without their contents, which is enough to lay out the file.
     let mut outlines = Vec::new();
     for (name, pairs) in buckets {
         let mut outline = BucketOutline::default();

@@ -11,6 +11,7 @@ use super::{Build, Cluster, RETRY_INTERVAL, RunState, SERVING_TIMEOUT};
 impl Cluster {
     /// Copies the data directory of a running node, as a snapshot of its disk would.
     pub(crate) async fn copy_data_dir(&mut self, name: &str) -> anyhow::Result<()> {
+        // `as_local_mut` fails unless this process has started the node.
         let dir = self.node_mut(name)?.as_local_mut()?.data_dir.clone();
         self.set_paused(name, true)?;
         // The signal takes a moment to stop all threads.
@@ -76,6 +77,7 @@ impl Cluster {
         let started = Instant::now();
         loop {
             self.check_alive()?;
+            // The elapsed time lets `check_serving` switch to a longer timeout for a slow node.
             let serializable = false;
             match self
                 .node_mut(name)?

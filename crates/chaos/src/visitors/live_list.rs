@@ -13,7 +13,7 @@ use super::page::{self, Page};
 
 /// Delay before another attempt. It is the retry delay that the web app asks browsers to use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The script's timeout for loading the page.
+/// Timeout for loading the page, as in the web app's `live.js`.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An open page.

@@ -177,8 +177,8 @@ impl Salvage {
         if uses_placeholder_lease || !self.accuracy.is_sufficient_for(dependencies.required) {
             self.mark_keys_doubtful(&dependencies, &records);
         } else if dependencies.required < RequiredState::Values {
-            // A command that depends on values may have read a doubtful one, so keys that were
-            // doubtful before it stay doubtful.
+            // This command depends only on metadata or on keys. One that depends on values may have
+            // read a doubtful one, so keys that were doubtful before it stay doubtful.
             self.update_doubtful_keys(command, &records);
         }
 
@@ -261,7 +261,8 @@ impl Salvage {
                 .previous(key, *revision)
                 .is_some_and(|put_revision| put_revision < self.report.outdated_before)
             {
-                // A lost write may have taken the key off the lease.
+                // After a put older than `outdated_before`, a lost write may have taken the key off
+                // the lease.
                 self.doubtful_keys.insert(key.clone());
             }
         }

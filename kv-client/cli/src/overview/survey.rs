@@ -190,6 +190,7 @@ impl<'a> EndpointProbe<'a> {
             documents => documents?,
         };
 
+        // A standby is `seeding` while it copies a full backup, and `following` afterwards.
         identity.is_standby = matches!(
             report["standby"]["state"].as_str(),
             Some("seeding" | "following")

@@ -147,6 +147,8 @@ impl Spool {
             if bytes > bytes_max
                 && let Some(last) = dump.keys.last()
             {
+                // The shortest prefix of `key` that sorts after `last`. A whole key can be too long
+                // for a URL.
                 let next_start_key = shortest_separator(&last.key.0, key);
                 return Ok((dump, Some(next_start_key)));
             }

@@ -92,7 +92,8 @@ pub(super) fn method_not_allowed(method: &Method) -> Response {
     response
 }
 
-/// The response of a method that returns a single message.
+/// The response of a method that returns a single message. `source` identifies the client, so that
+/// clients take turns at encoding large responses.
 pub(super) async fn unary_response(
     mut responses: CallResponses,
     api: &Api,

@@ -89,6 +89,7 @@ pub(in crate::api) async fn authorize_call(
 /// The leader trusts the member that forwards the change. That member may be far behind, for
 /// example because its disk is full, and not know yet that authentication is enabled.
 async fn authorize_membership_change(session: &Session, action: &str) -> Result<(), ApiError> {
+    // Fail at once if the client requires a leader, and this node has long had none.
     if session.lacks_required_leader() {
         return Err(ReadBarrierError::NoLeader.into());
     }

@@ -89,6 +89,7 @@ impl SettingType {
             TypeId::of::<i64>(),
         ];
 
+        // A flag that requires `=` is a boolean in etcd's style: `--flag` or `--flag=false`.
         if arg.is_require_equals_set() || matches!(arg.get_action(), ArgAction::SetTrue) {
             SettingType::Boolean
         } else if integers.into_iter().any(parses_to) {

@@ -63,7 +63,7 @@ struct VoterState {
     /// Consecutive ticks at which the voter could have taken over.
     ready_ticks: u32,
     is_heartbeat_overdue: bool,
-    /// 0 while the voter does not answer the leader's health poll.
+    /// The voter's `--leader-priority`; 0 while it does not answer the leader's health poll.
     priority: u8,
 }
 
@@ -549,7 +549,8 @@ mod tests {
             })
         };
 
-        // The voter must be ready for 50 ticks in a row. A cooldown or a stall restarts the count.
+        // The voter must be ready for 50 ticks in a row. A stall restarts the count, and so does
+        // the cooldown of a voter that has recently given up the leadership because of a fault.
         assert_eq!(checks_with_preferred_voter(|_, _| {}), "49 Priority");
         assert_eq!(
             checks_with_preferred_voter(

@@ -59,6 +59,7 @@ fn member_report(id: u64, role: Role, health: MemberHealth) -> MemberReport {
         health,
         is_stalled: false,
         is_forked: false,
+        // For how long the leader has seen the member responding, silent or stalled.
         for_ms: 34_000,
         next: None,
     }
@@ -71,6 +72,7 @@ fn three_voters() -> PollResults {
         polled_member(2, 100),
         polled_member(3, 50),
     ];
+    // `age` is the time since the member's latest response.
     members[N3].age = Duration::from_secs(60);
     let leader = members[N2_LEADER].latest.as_mut().unwrap();
     leader.round_trips_us = BTreeMap::from([(1, 210)]);

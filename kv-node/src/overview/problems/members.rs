@@ -88,6 +88,7 @@ fn describe_autopilot_plan(input: &DiagnosisInput<'_>, member: &Member) -> Strin
         .leader_view
         .iter()
         .find(|report| report.id == member.id);
+    // Both `next` fields hold autopilot's plan: the report's as data, and the member's as text.
     let action = report.and_then(|report| Some(&*report.next.as_ref()?.action));
     match (action, &member.next) {
         (Some("replace" | "remove"), Some(next)) => format!("; it {next}"),
@@ -298,6 +299,7 @@ pub(super) fn check_corruption_alarms(input: &DiagnosisInput<'_>) -> Vec<Finding
         .collect()
 }
 
+/// The advice mentions `quorate migrate`, which raises this alarm to stop writes to its source.
 fn corruption_finding(input: &DiagnosisInput<'_>, id: &str, is_culprit_unknown: bool) -> Finding {
     let name = input.member_name(id);
     let is_member = input.member(id).is_some();
