@@ -363,8 +363,10 @@ async fn open_stream(
         async move { open_stream_on_channel(channel, create_request).await }
     };
 
+    // Creating a watch changes nothing, so it can be retried on other endpoints like a read.
     match failover::read(client.pool(), client.timeouts(), &call).await {
         // etcd also denies permission if the token is outdated, so try once more with a new one.
+        // `discard_token` returns whether the client can fetch another.
         Err(Error::Rejected {
             code: Code::PermissionDenied,
             ..

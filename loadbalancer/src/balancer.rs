@@ -188,6 +188,7 @@ impl Settings {
         let mut node_listener = None;
         let mut web_listener = None;
         let mut monitored_listeners = Vec::new();
+        // Reports the health of the service instances behind the web listener.
         let health = Arc::new(ServiceHealth::default());
         for bound_pool in bound.pools {
             let BoundPool { kind, listen, .. } = bound_pool;
@@ -212,6 +213,7 @@ impl Settings {
             spawn_redirect_server(&background_tasks.tracker, port, redirect);
         }
 
+        // The ports at which browsers reach the console and the site, for links on the stats page.
         let published_ports = PublishedPorts {
             console: background_tasks.settings.console_port,
             site: background_tasks.settings.site_port,
@@ -373,6 +375,7 @@ fn port_config(settings: &Settings, tls: Option<ServerTls>, connections_max: usi
         security: tls.map_or(Security::Plain, Security::Tls),
         clients: Clients::new(connections_max, settings.limits.in_flight_max),
         timing: Timing {
+            // The timeout for the first request of a connection.
             first: settings.listener.first_timeout,
             ..Timing::default()
         },

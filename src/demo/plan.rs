@@ -242,6 +242,7 @@ fn node_spec(ports: &Ports, index: usize, data_dir: &Path, certs: Option<&Certs>
         client_url: &url(node_ports.client),
         peer_url: &url(node_ports.peer),
         members: &members,
+        // The node founds the cluster with the other members, instead of joining a running one.
         is_added: false,
     };
 
@@ -285,8 +286,10 @@ fn balancer_spec(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
     ];
 
     let mut args = build_args("balancer", flags, certs.map(Certs::balancer_flags));
+    // The balancer routes requests to services by the paths that they announce in the store.
     args.push("--web-routes".to_owned());
     if !ports.web.is_empty() {
+        // The name under which the web apps announce themselves.
         args.push("--web-service=webapp".to_owned());
     }
 

@@ -36,6 +36,7 @@ pub(super) fn inline_code(word: &str) -> String {
 /// Converts text into Markdown paragraphs. Consecutive preformatted ones become one code block.
 pub(super) fn paragraphs(plain: &str) -> Vec<String> {
     let paragraphs: Vec<_> = plain.trim().split_terminator("\n\n").collect();
+    // A paragraph is preformatted if it has an indented line, as tables and examples do.
     let groups =
         paragraphs.chunk_by(|previous, next| is_preformatted(previous) && is_preformatted(next));
 

@@ -22,7 +22,8 @@
 //! | `GET /metrics` | request counts in Prometheus' text format |
 //!
 //! An entry is `{"name", "registered_at", "host"}`; `registered_at` is RFC 3339 in UTC with
-//! milliseconds.
+//! milliseconds. In the redirect after a registration, `node` is the storage node that confirmed
+//! it.
 //!
 //! # Failures
 //!

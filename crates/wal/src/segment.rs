@@ -161,6 +161,7 @@ impl SparePool {
         }
         file.write_all_at(&header_bytes, 0)
             .map_err(WriteError::from_write)?;
+        // Unlike a failed write, a failed sync is fatal even if the disk is only full.
         file.sync_data().map_err(WriteError::from_sync)?;
 
         disk.rename(SPARE_NAMES[last], &file_name(header.segment))

@@ -62,6 +62,7 @@ const sortByDueDate = (loans) => loans.sort((a, b) => Date.parse(a.due_at) - Dat
 const loadBooks = () =>
   load("books", async () => {
     const searchText = searchInput.value.trim();
+    // `cacheNames` records each title or user name by ID in `names`, and returns the list.
     const books = cacheNames("books", await get(`/books?${new URLSearchParams({ q: searchText })}`));
     return { searchText, books: books.sort((a, b) => a.title.localeCompare(b.title)) };
   });

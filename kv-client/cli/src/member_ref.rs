@@ -43,7 +43,7 @@ impl Session {
             MemberRef::Text(text) => (numbers::id(text), text.clone()),
         };
 
-        // etcdctl accepts only IDs.
+        // When started under the name `etcdctl`, the program accepts only IDs, as etcdctl does.
         if self.caller == Caller::Etcdctl {
             let message = format!("{name:?} is not a member ID in hexadecimal");
             return id.ok_or_else(|| {

@@ -35,6 +35,7 @@ impl_plain_record!(Attempt, SnapshotHeader);
 /// The frame version of an ordinary command.
 pub(super) const PLAIN_VERSION: u8 = 1;
 /// The frame version of a command that prefix quotas apply to. Its body is that of version 1.
+/// `log_command::mark_with_quotas` sets it on a command that is already encoded.
 pub(super) const WITH_QUOTAS_VERSION: u8 = 5;
 
 impl Record for Command {

@@ -86,6 +86,7 @@ impl<'a> ClientRequest<'a> {
                 && replay_buffer.progress() == UploadProgress::Complete,
             is_read_only,
             is_idempotent: is_read_only || allows_resend,
+            // Unlike `is_open_ended`, this also covers the `Watch` of gRPC's health service.
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
             hold: rpc
                 .filter(|_| is_for_node)
@@ -165,6 +166,7 @@ impl<'a> ClientRequest<'a> {
             };
 
             let is_repeatable = match &result {
+                // The request was not executed, because the backend is closing this connection.
                 // A node sends GOAWAY only when it stops or has too many connections, so a new
                 // HTTP/2 connection would not help.
                 Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,

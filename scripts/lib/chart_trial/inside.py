@@ -76,6 +76,7 @@ def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
         f"starting Kubernetes {programs.KUBERNETES_VERSION} with IPv{family.version}, on Quorate"
     )
     network.create()
+    # The section `etcd` of kubeadm's configuration.
     etcd_config: dict[str, object] = {}
     kubeadm = Kubeadm(
         programs.kubernetes(), processes.folder, processes.reserve_port(), etcd_config

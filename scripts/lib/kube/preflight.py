@@ -36,6 +36,7 @@ def check(kubernetes_dir: Path) -> None:
         local_kubeadm = Kubeadm(kubernetes_dir, processes.folder, port, etcd_config={})
         local_kubeadm.write_files()
 
+        # Like etcd_config, kubeadm_etcd is the section `etcd` of kubeadm's configuration.
         kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], kubeadm_etcd={})
         endpoints = Store(kind, local_kubeadm, processes, size=1).start_for_api_server()
         external = {

@@ -2,6 +2,8 @@
 
 --sides selects the systems to compare: etcd, another build ("against") and this tree ("this").
 --rows selects the measurements, each of which yields figures: numbers with their titles.
+Instead of that comparison, the form "long" grows one node to millions of pods, and "steady" runs
+clusters for hours under a light load.
 """
 
 import argparse

@@ -31,6 +31,7 @@ def read_slowly(cluster: Cluster, node: Node) -> None:
     )
 
     first_values_file = min(node.data.glob("store/*/values/*"))
+    # The delay exceeds CALL_SECONDS_MAX, the timeout of a request to a node.
     delay = f"inject=pread64:delay_enter={CALL_SECONDS_MAX + 1}s"
     options = ["-e", "trace=pread64", "-e", delay]
     tracer = cluster.processes.start(

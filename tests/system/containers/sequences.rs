@@ -98,8 +98,10 @@ async fn check_members(project: &ComposeProject) {
 }
 
 async fn run_sequence(reap_after: &'static str) {
+    // The Compose file is in the root of the repository.
     let project_dir = "";
     let binaries = ["quorate"];
+    // The test is skipped if Docker with Compose is not available.
     let Some(mut project) = ComposeProject::build(
         ComposeVersion::Current,
         project_dir,

@@ -50,6 +50,7 @@ impl Corruption {
         let paths = list_recursively(dir)
             .into_iter()
             .filter(|path| file_kind(path) == kind);
+        // The bytes in use are the contents of a file without its trailing zeros.
         let files = paths.map(|path| (read_used_bytes(&dir.join(&path)), path));
         let find_value = |file: &[u8]| {
             let Corruption::Value(index) = self else {

@@ -253,6 +253,7 @@ impl State {
 
         for entry in &self.metadata {
             match entry {
+                // `term` holds the lease's TTL and expiry, and is unrelated to Raft's terms.
                 MetadataEntry::Lease { id, term } => {
                     let lease = StoredLease {
                         id: *id,

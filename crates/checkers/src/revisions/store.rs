@@ -54,6 +54,7 @@ enum OpResult<'a> {
 
 /// The store.
 pub(super) struct ModelStore<'a> {
+    /// Numbers all keys of the history in key order. A `KeyId` is such a number.
     pub(super) key_index: &'a KeyIndex,
     states: Vec<Option<KeyState<'a>>>,
     /// Every change, in revision order.

@@ -38,6 +38,7 @@ pub(super) enum VoteUncertainty {
 pub(super) struct PartialLog {
     pub(super) state: LogState,
     /// The entries that can be read, by ascending index.
+    /// Each has its term and index (`Position`), and its place on disk (`Location`).
     pub(super) readable_entries: VecDeque<(Position, Location)>,
     /// The number of records that are lost since the end of the log was last known, that is, since
     /// the last intact entry, truncation or segment header.

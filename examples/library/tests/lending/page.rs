@@ -84,6 +84,7 @@ async fn check_first_loan(browser: &Browser) {
 
 /// Another user cannot get the only copy, and sees that its loan is overdue.
 async fn check_overdue_loan(library: &Library, browser: &Browser) {
+    // `Documents` reads and writes the JSON values below a key prefix.
     let loans: Documents<Value> = Documents::new(&library.store, "library/loans/");
     let (after, limit) = (None, 1);
     let mut ada_loans = loans.list(after, limit).await.unwrap().remove(0);
@@ -194,6 +195,7 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
     wait_for_text(browser, OWN_LOANS_ID, "Villette").await;
 
     let changes = vec![services.remove("other")];
+    // A transaction without conditions.
     library.store.change_if(vec![], changes).await.unwrap();
     browser.wait_for_element("//*[@id='problems'][.='']").await;
 }

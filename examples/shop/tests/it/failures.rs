@@ -167,6 +167,7 @@ async fn approved_charges(shop: &Shop) -> BTreeMap<String, Value> {
 /// The leader is paused after it has sent a charge, and before it gets the answer. The other
 /// instance takes over, and then the first wakes up. Returns the order as `USER/ORDER`.
 async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -> String {
+    // Pause the payment provider, so that the charge stays unanswered.
     shop.signal("provider", Signal::STOP);
     let order = customer.order_body(&[("merino-socks", 1)]);
     let (status, placed) = shop.post("/orders", Some(customer), order).await.unwrap();

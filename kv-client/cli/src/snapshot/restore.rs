@@ -152,6 +152,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
     let finished = private::hand_over(data_dir).and_then(|()| pending_restore.finish());
     finished.map_err(|error| write_failure(data_dir, &error))?;
 
+    // Warn if the backup is incomplete, or may be behind the cluster that it came from.
     print_origin_warning(&checked.origin);
     if args.wal_dir.is_some() {
         errln!(
@@ -200,6 +201,7 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
 /// rejection, so other errors are ignored.
 pub(super) fn mark_restore_unfinished(data_dir: &Path) {
     if begin_restore(data_dir).is_ok() {
+        // `Plain` escapes control characters.
         let display_path = kv_process::plain::Plain(data_dir.display());
         errln!("note: no node starts on {display_path} until a restore into it succeeds");
     }
@@ -361,6 +363,7 @@ fn restore_from_backup(
         Some(temp_copy) => BackupSource::from_file(Ok(temp_copy), file)?,
         None => BackupSource::open(file)?,
     };
+    // This fails if a running etcd has the file locked.
     source.lock()?;
     if is_etcd_data_dir && !args.skip_hash_check {
         check_log_is_applied(&args.file)?;

@@ -54,6 +54,7 @@ async fn a_write_is_not_executed_and_its_error_names_the_limit() {
     let client = Client::new(Config::new([full_endpoint])).unwrap();
 
     let error = client.put(PutRequest::default()).await.unwrap_err();
+    // `NoQuorum` also means that no endpoint could be reached. The request was not executed.
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
     assert!(
         error.to_string().ends_with(": too many connections)"),

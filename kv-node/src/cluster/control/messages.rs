@@ -104,8 +104,8 @@ impl HelloResponse {
     }
 }
 
-/// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor
-/// read the summary.
+/// A request together with the summary of its sender's log, which lists the log's latest terms.
+/// Releases before 0.1.4 neither send nor read the summary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RequestWithLogSummary<Req> {
     #[serde(flatten)]
@@ -170,7 +170,7 @@ pub struct ChangeRequest {
 /// The answer to a [`ChangeRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ChangeResponse {
-    /// The change was made.
+    /// The change was made. Contains the ID of the member concerned, and the resulting members.
     Done(Changed),
     /// The change is not allowed. Nothing has changed.
     Refused(Refusal),

@@ -62,7 +62,10 @@ impl Archiver<'_> {
             "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {common_revision}"
         ));
 
+        // The new lineage is not the result of a forced promotion.
         let is_forced = false;
+        // An amendment is a log entry that changes the cluster configuration. It fails if another
+        // one is applied first.
         let amendment = current_config.prepare_amendment(|cluster_config| {
             let lineage = Lineage::new(rand::random(), self.node.store().revision());
             cluster_config.history = Some(lineage.forked_from(
@@ -86,6 +89,7 @@ fn find_successor(timelines: &[Timeline], local_id: u64, local_lineage: &Lineage
                 .is_some_and(|lineage| lineage.id == local_lineage.id)
         })
     };
+    // `replaced_by` is set if another cluster has taken over by force.
     if let Some(successor_id) = lineage_timelines().find_map(|timeline| timeline.replaced_by) {
         return Some(successor_id);
     }

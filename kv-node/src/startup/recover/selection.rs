@@ -90,6 +90,7 @@ pub(super) fn select_best(
         })
         .unwrap_or(0);
     let selected = survivors[best_index];
+    // There are two sets of voters during a membership change (joint consensus), otherwise one.
     let voters: BTreeSet<u64> = selected.voter_sets.iter().flatten().copied().collect();
 
     let mut lost_ids = resolve_lost_ids(lost, selected, &voters, &survivor_ids)?;

@@ -39,6 +39,7 @@ class Comparison(unittest.TestCase):
             ["--seconds", "5s"],
             ["--loads", "nothing"],
             ["--flag"],
+            # Abbreviations, here of --interleave, are not accepted.
             ["--inter"],
         ):
             with self.subTest(words), redirect_stderr(io.StringIO()) as printed:

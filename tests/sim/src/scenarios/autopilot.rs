@@ -425,6 +425,7 @@ async fn shrink_under_load(nodes: &mut Vec<RunningNode>, target_size: usize, pre
         let leader = wait_for_leader(nodes).await;
         let leaving = nodes.remove(leader);
         writes.redirect_to(nodes);
+        // `leave` removes the node from the cluster for good, and returns whether that succeeded.
         assert!(leaving.running.leave(&leaving.node).await);
         leaving.stop().await;
 

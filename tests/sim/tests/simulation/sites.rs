@@ -17,6 +17,7 @@ fn run_drill(drill: Drill, seed_index: u64, extra_flags: &[&str]) -> Outcome {
         .expect("all are listed") as u64;
     let seed = (first_seed + seed_index * Drill::ALL.len() as u64).to_string();
 
+    // `--sites` selects the simulation of several sites instead of that of a single cluster.
     let output = crate::simulation_command()
         .args(["run", &seed, "--sites", "--json"])
         .args(extra_flags)

@@ -35,8 +35,9 @@ struct Proxy {
     upstream: String,
 }
 
-/// Starts the proxy, and returns a wrapper of `quorate` for `--binary`. The wrapper logs its
-/// arguments and moves the balancer's HTTP port, so that the proxy can listen on the original one.
+/// Starts the proxy, and returns a wrapper of `quorate` for `quorate chaos --binary`, which starts
+/// the servers with it. The wrapper logs its arguments and moves the balancer's HTTP port, so that
+/// the proxy can listen on the original one.
 pub(super) fn plant_bugs(dir: &Path, bugs: &'static [SiteBug]) -> PathBuf {
     let balancer = format!("127.0.0.1:{}", reserve_ports(1));
     let script = format!(

@@ -143,6 +143,7 @@ fn borrow_bound(bound: &Bound<Bytes>) -> Bound<&[u8]> {
 
 impl Engine for ValueLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        // If the index turns out to be damaged, `with_index_fallback` replaces it and retries once.
         self.with_index_fallback(|| self.read_value(key))
     }
 

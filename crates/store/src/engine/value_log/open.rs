@@ -91,6 +91,7 @@ impl ValueLog {
                 "the store's manifest is missing or incomplete: writing it from the index"
             );
             self.sync_index()?;
+            // The copy on which sled was opened replaces the original.
             self.index_dirs.switch()?;
         }
 
@@ -284,6 +285,7 @@ impl ValueLogStorage {
         writer.manifest = manifest.filter(|manifest| manifest.digest == Some(image.digest));
         writer.copies_agreed_at_open = image.is_confirmed;
         writer.sled_disk_bytes = image.index.size()?.disk_bytes;
+        // An index that is only in memory must be copied into a new sled database.
         writer.needs_rebuild = image.source == ImageSource::InMemory;
         if !image.memory_index.pending.is_empty() {
             // These are the commits that sled has missed. Recording a write makes the next commit

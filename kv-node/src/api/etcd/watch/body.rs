@@ -177,6 +177,8 @@ impl WatchBody {
                 }
                 // Encode its next events.
                 Some(encoded_count) if self.pending_slice.is_empty() => {
+                    // Watches with the same `profile` (keys, filters and `prev_kv`) can share
+                    // encoded events.
                     let (slice, count) = self
                         .encoder
                         .encode(response.profile, &response.events[encoded_count..]);
