@@ -129,6 +129,7 @@ fn print_addresses(demo: &Demo) {
     let certs = demo.certs.as_ref();
 
     let console = format!("{}/console/", store_url(ports.kv, certs));
+    // The fragment gives the console the port and token with which it injects faults.
     let fragment = demo
         .control
         .as_ref()
@@ -179,6 +180,7 @@ fn print_processes(demo: &Demo, leader: Option<usize>) {
     }
 
     for child in &demo.children {
+        // `Extra` is a user's command from `--run`.
         if child.spec.role == Role::Extra
             && let Some(pid) = child.pid
         {

@@ -76,6 +76,7 @@ async fn quotas_are_changed_and_audited_while_a_member_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compatible_with_0_1_4_rejects_quota_set() {
+    // This flag keeps a rollback to release 0.1.4 possible, and that release has no quotas.
     let launcher = Launcher::new(1).flags(["--compatible-with=0.1.4"]);
     let cluster = launcher.start().await;
     let run = |line: &str| client_command(&cluster.endpoints(), line).run();

@@ -146,7 +146,8 @@ impl LogCommand<'_> {
         }
     }
 
-    /// Whether it contains a timestamp of the cluster clock.
+    /// Whether it contains a timestamp of the cluster clock, the replicated clock by which leases
+    /// expire.
     pub fn is_stamped(&self) -> bool {
         // `RevokeLeases` wraps a `LeaseExpire` command, but ignores its timestamp.
         !matches!(self, Self::RevokeLeases { .. })

@@ -2,7 +2,7 @@
 
 use crate::{KeyValue, Revision};
 
-/// Reads key-value pairs by revision.
+/// Reads key-value pairs by [`Revision`], which identifies one write within a transaction.
 pub trait Values {
     /// Why a value could not be read. This is a fault of the node, never a response to a client.
     type Error;

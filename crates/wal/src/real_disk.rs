@@ -16,6 +16,8 @@ use rustix::io::Errno;
 use crate::blocking::{read_cached, run_blocking};
 use crate::disk::{Disk, DiskFile};
 use crate::format::PAGE_BYTES;
+// `record_if_failed` adds an error to the recent file errors that a node reports in its status, and
+// returns the result unchanged.
 use crate::incidents::record_if_failed;
 
 /// The errors of a file system that lacks an operation. The first two are equal on Linux, but not

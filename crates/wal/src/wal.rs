@@ -338,6 +338,7 @@ impl Wal {
             "the log is driven by its own thread"
         );
 
+        // The writer drains only while the log is being closed.
         let is_draining = false;
         self.inner
             .shared

@@ -45,7 +45,8 @@ pub async fn observe(request: Request, next: Next) -> Response {
     RequestId::scope(Some(id), handle_request).await
 }
 
-/// Replaces axum's own errors, which are empty or plain text, by a [`Problem`].
+/// Replaces axum's own errors, which are empty or plain text, by a [`Problem`]: an error response
+/// with a JSON body.
 pub(crate) async fn convert_errors_to_json(request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let response = next.run(request).await;

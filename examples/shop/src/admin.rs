@@ -275,6 +275,7 @@ impl Admin {
     ) -> Result<SavedProduct, Problem> {
         let call = CallOptions {
             token: visitor.token.as_deref(),
+            // The text names the feature in error messages.
             ..anonymous_call("Changing products")
         };
         let body = form.to_request_body()?;

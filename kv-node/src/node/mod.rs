@@ -139,7 +139,7 @@ pub(crate) struct NodeInner {
     pub(crate) lease_route: LeaseRouter,
     /// Which releases the other members run.
     pub(crate) releases: VersionTracker,
-    /// `--compatible-with`.
+    /// `--compatible-with`: the earlier release that must remain able to run this member.
     pub(crate) compatible_with: Option<String>,
     /// Tracks the quota and the free disk space.
     pub(crate) space: SpaceMonitor,
@@ -156,6 +156,7 @@ pub(crate) struct NodeInner {
     pub(crate) last_led_at: Mutex<Option<Instant>>,
     /// Maps revisions to the times at which they were written. Locked while it reads new ones.
     pub(crate) revision_times: Mutex<TimeResolver>,
+    /// Whether the node was started with `--standby-of`, which names the source to replicate.
     pub(crate) has_standby_of_flag: bool,
     pub(crate) started_at: Instant,
     /// For how long the log and the store have made no progress.

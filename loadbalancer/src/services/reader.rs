@@ -318,6 +318,7 @@ impl AnnouncementReader {
             Some(ListUpdate::Reset { kvs, expired })
         } else if old.is_some_and(|old| new.is_restore_of(old)) {
             self.is_retaining.store(true, Relaxed);
+            // Unlike `All`, `Restored` retains the missing instances that had a lease.
             Some(ListUpdate::Restored(kvs))
         } else {
             Some(ListUpdate::All(kvs))

@@ -99,6 +99,7 @@ def _table_row(load: str, baseline: list[LoadResult], candidate: list[LoadResult
         format_medians("p99_ms", ".1f"),
         format_medians("cpu_us", ".0f"),
         format_ratio(*values_of_both("cpu_us")),
+        # Context switches per operation.
         format_medians("switches", ".1f"),
     ]
     return f"| {' | '.join(cells)} |"

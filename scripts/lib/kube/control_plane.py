@@ -107,6 +107,7 @@ class ControlPlane:
         response = self._processes.poll(
             f"{method} {path} is answered",
             call,
+            # An outage is a missing response, a 429 or a 5xx.
             lambda response: not response.is_outage,
             POLL_SECONDS,
         )

@@ -191,6 +191,7 @@ fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<Out
 fn draw_link_fault_constructor(random: &mut Random) -> impl Fn(Link) -> OutageFault + use<> {
     let fault = match random.below(5) {
         0 => Some(LinkFault::DropsLarge),
+        // A firewall drops the connections that are opened in this direction.
         1 => Some(LinkFault::Closed),
         2 => Some(LinkFault::Far {
             ms: random.in_range(100..1500),

@@ -51,6 +51,7 @@ async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
 
 /// Starts a cluster that must accept no writes, and checks that it has its keys.
 async fn start_read_only(nodes: &mut UpgradedCluster, standby_state: &str) {
+    // With this, `start` accepts the error of a standby as a sign that the node is ready.
     nodes.is_standby = true;
     nodes.start(ALL_NODES).await;
     wait_for_status(nodes, json!({"standby": {"state": standby_state}})).await;
@@ -195,7 +196,8 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         )
         .await;
 
-        // The archive can be verified, but only with the key.
+        // The archive can be verified, but only with the key. `--all` begins with the oldest full
+        // backup, and `--against-cluster` compares the newest point with the running cluster.
         west.run_on(
             ONLY_NODE,
             &[

@@ -51,6 +51,7 @@ impl Container {
 
         let name = self.inspect("{{.Name}}")?;
         let name = name.trim_start_matches('/');
+        // A `HarnessError` makes a check undecided instead of violated.
         Err(HarnessError(format!(
             "{name} is not running ({status}): run `docker {subcommand} {name}` first"
         ))

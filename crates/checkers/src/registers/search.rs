@@ -115,7 +115,8 @@ impl Search<'_> {
             compatible = vec![*read];
         }
 
-        // The last one is tried first, so it should be the most likely.
+        // The last one is tried first, so it should be the most likely. `order_hint` is an
+        // operation's likely position in the order.
         compatible.sort_by_key(|&operation| {
             std::cmp::Reverse((self.operations[operation].order_hint, operation))
         });

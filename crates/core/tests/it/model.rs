@@ -104,6 +104,7 @@ impl Model {
                 .check_txn(txn, CheckPass::Puts)
                 .and_then(|()| self.check_txn(txn, CheckPass::Reads))
                 .and_then(|()| self.execute_txn(&mut pending, txn)),
+            // `As` wraps a command with its caller.
             Command::Auth(_) | Command::As { .. } => {
                 unreachable!("not part of this model, see auth.rs")
             }

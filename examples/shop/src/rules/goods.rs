@@ -76,6 +76,7 @@ impl Item {
         }
 
         Item {
+            // A document's `name` is its key without the prefix, not the name of the product.
             product_id: product.name.clone(),
             product: shown,
             quantity: stock.map_or(0, |stock| stock.value.quantity),
@@ -186,7 +187,8 @@ fn is_valid_label(text: &str) -> bool {
 /// Whether browsers interpret `text` as a path on the shop's own host, or as an HTTP(S) URL.
 fn is_image_url(text: &str) -> bool {
     // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another
-    // server.
+    // server. Unlike `char::is_control`, `is_control` also matches line separators and characters
+    // that change the direction of text.
     if text.len() > URL_BYTES_MAX
         || text.contains(|c: char| c.is_whitespace() || is_control(c) || "\\<>\"".contains(c))
     {

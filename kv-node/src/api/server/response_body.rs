@@ -208,6 +208,7 @@ impl http_body::Body for ResponseBody {
             Ok(data) => data,
             Err(mut frame) => {
                 if let Some(trailers) = frame.trailers_mut() {
+                    // Errors from tonic itself lack Quorate's error name and outcome.
                     transport::add_missing_metadata(trailers);
                 }
                 return Poll::Ready(Some(Ok(frame)));

@@ -243,6 +243,8 @@ impl Membership {
                 // The node reports its name and URLs, but only the leader sets these two fields.
                 member.role = listed.role;
                 member.is_forked = listed.is_forked;
+                // The announcement is the node's description of itself. It does not undo a client's
+                // update of the peer URLs, unless the node now advertises other ones.
                 let member = listed.with_announcement(member);
                 if listed == member {
                     return MemberResponse::Done;
@@ -473,6 +475,7 @@ impl Membership {
                 member: member.clone(),
                 has_vote: voters.contains(id),
                 is_responsive,
+                // A member whose data differs from the leader's may hold writes that no other has.
                 may_be_last_copy: member.is_forked || corrupt_ids.contains(id),
                 is_in_sync,
                 stalled_for: stalled_for.filter(|_| is_responsive && !is_in_sync),

@@ -238,6 +238,8 @@ impl AddressBook {
     /// Returns a copy of `member` whose `peer_urls` are the addresses to call: those where it was
     /// discovered, unless its addresses in the membership have been updated since.
     fn with_current_urls(&self, id: u64, member: &Member) -> Member {
+        // `addresses` returns the peer URLs or, after a client has replaced them, the former ones
+        // until the node has been found at the new ones.
         let discovered = self
             .discovered
             .get(&id)
@@ -460,7 +462,8 @@ impl Network {
             .max_encoding_message_size(format::MAX_FRAME_BYTES)
     }
 
-    /// Like [`Network::connect`], for any service of the peer port.
+    /// Like [`Network::connect`], for any service of the peer port. `message_size` determines the
+    /// ping timeout of the connection.
     pub(crate) fn transport(
         &self,
         target: u64,
@@ -567,6 +570,7 @@ fn is_connect_timeout(error: &io::Error) -> bool {
 
 /// Whether a call was certainly not executed, because it was never sent or was refused.
 pub fn was_never_accepted(status: &Status) -> bool {
+    // Refused here means that the HTTP/2 server has stated that it did not process the stream.
     if was_refused(status) {
         return true;
     }

@@ -85,6 +85,7 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions) {
         };
 
         let current_config = node.cluster_config();
+        // An amendment is possible only if all members understand a cluster configuration.
         if needs_update(&current_config) && node.can_amend_config() {
             let amendment = LogCommand::Amend(
                 current_config

@@ -101,7 +101,8 @@ impl Archiver<'_> {
             AuditResult::Broken(damage) => self.record_loss(&damage),
             AuditResult::NoHead(damage) => {
                 self.record_loss(&damage);
-                // The shipper must find the newest segment again before a backup can follow it.
+                // The shipper, which uploads the segments, must find the newest one again before a
+                // backup can follow it.
                 self.state.lock().must_find_head_again = true;
                 return Ok(());
             }

@@ -200,6 +200,7 @@ impl BackupScheduler {
             cluster_id: ids.cluster_id,
             lineage_id: self.node.lineage_id()?,
             member_id: ids.member_id,
+            // `recipients` are the public keys with which backups are encrypted.
             is_encrypted: !self.options.recipients.is_empty(),
         })
     }
@@ -294,6 +295,7 @@ impl BackupScheduler {
         })
         .await?;
         tracing::warn!(dir = %backup_dir.dir.display(), "{text}");
+        // This timeline is the list of recent cluster events, not a part of the archive.
         self.node
             .instruments()
             .timeline()

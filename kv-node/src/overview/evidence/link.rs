@@ -43,6 +43,7 @@ impl LinkReport {
     pub(in crate::overview) fn fault(&self) -> Option<ProbeFault> {
         match self.state {
             LinkState::Faulty(fault) => Some(fault),
+            // `Unsure` means that the link has not been probed yet, or has only just begun to fail.
             LinkState::Healthy | LinkState::Unsure => None,
         }
     }

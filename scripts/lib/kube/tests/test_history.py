@@ -1,7 +1,8 @@
 """The checks of the counter accept what is allowed, and find each mistake that a store can make.
 
 The counter is a Kubernetes object that one client increments and watches. A `State` has its count,
-the index of the write that stored it, and the revision.
+the index of the write that stored it, and the revision. The `previous_state` of a `Read` is the
+last state that the client had read or written before it.
 """
 
 import unittest

@@ -1,7 +1,8 @@
 """Runs the trials of some setups and outages side by side, and compares their results.
 
 A trial runs the clients through one outage, on either etcd or Quorate. Its setup says whether they
-use a proxy and TLS. A use is one kind of call by one client.
+use a proxy and TLS. A use is one kind of call by one client, and it survives if the trial finds no
+problem with it.
 """
 
 from dataclasses import dataclass

@@ -88,6 +88,7 @@ impl TestLeader {
             "no-source" => view.source_kind = None,
             // Nothing was ever written to the cluster.
             "unused" => view.is_empty = true,
+            // The `migrate` command fills and promotes this cluster.
             "migrating" => view.is_migration_target = true,
             // A seeding standby still has its earlier state.
             "fallback" => view.has_fallback = true,
@@ -128,6 +129,8 @@ impl goldenscript::Runner for TestLeader {
                     successor_id: LOCAL_ID,
                     token,
                 });
+                // Why the source will send no more changes, although another cluster has newer
+                // ones.
                 let stale_reason = words.first().map(|reason| (*reason).to_owned());
                 let is_caught_up = revision == Some(self.view.revision);
                 self.observe(Event::Replicated(SourceStatus {
