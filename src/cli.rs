@@ -406,6 +406,7 @@ pub(crate) fn current_command() -> Command {
 /// Our command with the client's subcommands, each of which has the client's global options.
 pub(crate) fn full_parser() -> Command {
     let client = Cli::parser(PROGRAM);
+    // Empty environment variables count as missing.
     let main_parser = kv_cli::without_empty_variables(MainCli::command());
     let with_client_heading =
         |text: &str| format!("For the client's commands, such as get, put and status:\n\n{text}");
@@ -454,6 +455,7 @@ mod tests {
             None
         };
         let node = full_parser().find_subcommand(NODE).cloned().unwrap();
+        // `rewrite` is `translate` with the warnings printed to standard error.
         like_etcd::rewrite(&node, [], record_variable, |_| Ok(String::new())).unwrap();
 
         check_against_listings(Kind::Commands, &surface.commands).unwrap();

@@ -344,6 +344,7 @@ fn into_client_response(
         && request.parts.uri.path().starts_with("/v3");
     let is_stream =
         request.is_open_ended || streams::is_subscription(&request.parts, response.headers());
+    // A stream is interrupted when the balancer stops or the backend is frozen.
     let interruption = is_stream.then(|| request.stream_interruption(backend));
 
     response.map(|source| {

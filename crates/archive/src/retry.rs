@@ -71,6 +71,8 @@ impl RetryPolicy {
 impl HttpConnector for RetryPolicy {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
+        // S3 sends some transient errors with the status 400. This wrapper replaces that status, so
+        // that they are retried.
         let client = HttpClient::new(StatusCorrectingClient(client));
         let RetryPolicy::Extended { warn, deadline } = self.clone() else {
             return Ok(client);

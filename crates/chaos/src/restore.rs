@@ -124,6 +124,7 @@ impl RestorePlan {
         // Let the intact follower catch up: it may lack writes that were acknowledged while it was
         // not needed for a quorum.
         cluster.wait_until_node_serves(&self.intact).await?;
+        // Waits longer than planned if the clients have started too few operations.
         step_timer.wait_for_duration_and_load().await;
 
         for node in self

@@ -80,6 +80,7 @@ pub(crate) fn detect_encoding(value: &[u8]) -> &'static str {
 
 /// The value, if it is text. Single bytes of another encoding, such as Latin-1, become `\xe9`.
 pub(crate) fn decode_text(value: &[u8]) -> Option<String> {
+    // `decode` accepts UTF-8, and UTF-16 with a byte order mark.
     let (text, invalid_bytes) = match kv_input::decode(value) {
         Ok(text) => (text, 0),
         Err(_) => escape_invalid_utf8(value),

@@ -159,6 +159,7 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
         trusted_ca: None,
         allowed: Default::default(),
         protocols: Default::default(),
+        // The names that error messages use for these files.
         flags: Flags {
             cert: "--cert",
             key: "--key",

@@ -96,6 +96,7 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--rounds", type=int_at_least(1), default=5)
     add("--seconds", type=decimal_text, default="5")
     add("--loads", action="append")
+    # A flag for the candidate's nodes, such as --audit-log=FILE.
     add("--flag", action="append", default=[])
     add("--consoles", type=int_at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")

@@ -52,6 +52,7 @@ def empty_disks(pair: ClusterPair, _random: Random) -> str:
     pair.wait_for_standby(original_writes)
 
     wiped_primary.wipe()
+    # Returns the time at which the ledger has all responses of the stopped cluster.
     wiped_at = pair.load.wait_for_pending_response(wiped_primary)
     # The margin covers writes that were executed, but got no response.
     revision_to_pass = last_revision(pair.ledger.writes()) + 50

@@ -141,6 +141,7 @@ def _promote(target: FaultTarget) -> None:
 
     def has_caught_up() -> bool:
         report = standby.cluster_status(standby.nodes[0]).get("standby", {})
+        # `complete_unix_ms` is when the standby was last fully caught up.
         return bool(report.get("state") == "following" and report["complete_unix_ms"])
 
     target.processes.wait_until("the standby has caught up", has_caught_up)

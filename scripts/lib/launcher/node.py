@@ -149,6 +149,7 @@ class Node:
         return self.call("kv/range", {"key": "AA=="}).is_ok
 
     def is_leader(self) -> bool:
+        # An outage means that the node was unreachable, overloaded or failing.
         response = self.call("maintenance/status", {})
         return (
             not response.is_outage

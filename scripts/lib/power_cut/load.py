@@ -154,6 +154,7 @@ class Writer:
         self._call(client, "kv/txn", {"success": puts}, change)
 
     def _call(self, client: Client, method: str, request: object, change: Change) -> None:
+        # `change` has the new state of each item that the request changes, or None to delete it.
         response = client.call("POST", f"/v3/{method}", request)
         if response.is_outage:
             self._ledger.unknown.append(change)

@@ -157,6 +157,7 @@ impl Observations {
         });
         let authors =
             authors_checksum(node).map_err(|reason| format!("the authors of {id:x}: {reason}"))?;
+        // Fails if the usage of a quota differs from a recount.
         let quotas = recount::verified_checksum(node.store())
             .map_err(|reason| format!("the quotas of {id:x}: {reason}"))?;
         // The log ID and the membership that are stored with the applied index.

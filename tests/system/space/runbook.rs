@@ -159,6 +159,7 @@ async fn defrag_on_a_full_disk_reports_the_cause() {
     let (put_count, kept_count) = (16, 2);
     assert_eq!(write_until_full(&cluster, put_count).await, kept_count);
 
+    // Fills the disk, including the space of the reserve, and leaves only enough for the log.
     disks.consume_reserves();
     run_client(&cluster, "del old/ --prefix").await.unwrap();
     // The deletion has revision 18: a store starts at 1, and there were 16 puts.

@@ -91,6 +91,7 @@ impl TestApp {
             clock.clone(),
             host.to_owned(),
         )
+        // Without a host, the link leads to the host that the browser visits.
         .with_console(Some("http://:2379/console/".to_owned()));
         if let Some(requests) = requests_max {
             app = app.with_requests_max(requests);

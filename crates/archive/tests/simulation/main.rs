@@ -132,6 +132,7 @@ impl Fixture {
         for pair in timeline.backups.windows(2) {
             let from = pair[0].position.revision;
             let to = pair[1].position.revision;
+            // Unlike `Point::Revision`, `Point::UpTo` accepts the last revision before a gap.
             let restored = self.archive.restore_from(
                 timeline,
                 &pair[0],

@@ -109,6 +109,7 @@ impl MemoryStore {
         through: i64,
     ) -> State {
         let mut restorer = Restorer::new();
+        // The closure leaves out the writes that were swept after the index was saved.
         for slice in slices {
             restorer
                 .push_saved(slice, |at| self.records.contains_key(&at))

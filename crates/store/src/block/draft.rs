@@ -138,6 +138,7 @@ impl BlockDraft {
     /// The key and value for the engine. The `codec::seal` functions add the value's checksum.
     pub(crate) fn encode(&self) -> (Bytes, Bytes) {
         let key = Key::Block(self.first_revision).to_bytes();
+        // `Layout::Plain` is a block without frame headers. `Coding::Plain` means uncompressed.
         let value = match (self.layout, &self.frames[..]) {
             (Layout::Plain, [frame])
                 if frame.coding == Coding::Plain && frame.first_revision == self.first_revision =>

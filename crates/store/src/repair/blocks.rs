@@ -187,6 +187,7 @@ fn repair_block(
         let sources = [
             local_records.get(&revision).cloned(),
             encode_from_memory(live, write),
+            // `None` if the peer has not sent the record, or has omitted its value.
             peer_records.complete_record(revision),
         ];
         let matching = sources.into_iter().flatten().find(|encoded| {

@@ -243,6 +243,7 @@ fn rewrite_survives_repeated_faults_at_any_operation() {
                 try_repair(&disk) || first_fault_at < 22,
                 "there are more operations"
             );
+            // The number is only a seed, which decides what becomes of the unsynced writes.
             disk.crash(Crash::Random(second_fault_at));
 
             disk.fail_at(disk.operations() + second_fault_at, fault);

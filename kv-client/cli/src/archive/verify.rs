@@ -87,6 +87,7 @@ pub(super) async fn choose_timeline(
     }
 
     for missing in MissingWrites::detect(&timeline, &timelines) {
+        // The archive is not at fault if a forced promotion has replaced the cluster.
         if missing.is_archive_fault() {
             let hint = "a running cluster uploads a full backup automatically, and `status` shows why it has not; `archive list URL` shows what can be restored";
             return Err(Failure::new(Exit::Other, missing.to_string(), hint));

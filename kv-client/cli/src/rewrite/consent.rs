@@ -171,6 +171,7 @@ impl Session {
         }
 
         let is_preview_confirmed = !consent.yes;
+        // Given this revision, the server rejects the job if one of its keys has changed since.
         let previewed_revision = Some(total.report.revision);
         let written = match single_request {
             Some(single_request) => self

@@ -98,6 +98,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     }
 
     write_guard::require_empty_body(body, session.deadline()).await?;
+    // The query may give a time instead of a revision, which `resolve_revision` converts.
     if head.uri.path() == "/v1/undo" {
         let query = Query::parse(&head.uri, UNDO_PARAMETERS)?;
         undo(session, query.resolve_revision(session).await?).await
@@ -141,6 +142,7 @@ fn parse_options(query: &Query) -> Result<Options, Problem> {
     });
     Ok(Options {
         dry_run: query.dry_run,
+        // `previewed`: the request fails if a key to be written has changed since that dry run.
         preview_revision: query.preview_revision,
         listed_keys_max: listed_keys_max.min(REPORTED_KEYS_MAX),
         part_of: query.part_of,

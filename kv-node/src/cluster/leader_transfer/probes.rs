@@ -48,6 +48,8 @@ pub(super) struct ProbeRequest {
 impl ProbeRequest {
     /// `tick` is the interval at which health is measured, and the unit of `limits`.
     pub(super) fn new(check: CheckKind, tick: Duration) -> ProbeRequest {
+        // `Slow` is for links with a high latency, and `Priority` precedes a transfer to a voter
+        // with a higher priority.
         let (bytes, ticks) = match check {
             CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),
             CheckKind::Small => (SMALL_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),

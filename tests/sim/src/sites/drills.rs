@@ -451,6 +451,7 @@ impl World {
         let safe_revision = self.check_archive().await?;
 
         // The primary loses its disks, and starts as a new cluster while the standby is down.
+        // Faults must not delete objects from the archive while no primary can repair the loss.
         self.may_lose_objects.set(false);
         primary.wipe();
         primary.is_write_loss_expected.set(true);

@@ -360,6 +360,7 @@ async fn commands_for_members_and_leases_can_be_pasted() {
 
     let lines = read_dialog_command(&browser).await;
     for shell in SHELLS {
+        // The values that the lines give to `ETCD_NAME` and `ETCD_INITIAL_CLUSTER`.
         let (member_name, cluster) = node.eval_member_settings(shell, &lines);
         assert_eq!(member_name, name);
         let mut names: Vec<&str> = cluster
