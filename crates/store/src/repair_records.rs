@@ -48,6 +48,7 @@ impl RepairPage {
     ) -> Result<RepairPage, StoreFault> {
         let mut payload = Vec::new();
         let mut read_bytes = 0;
+        // The store's last block is taken to end at `REVISION_END`, which is above all records.
         let mut extents = walk::block_extents(engine, spans, REVISION_END)?.into_iter();
         while read_bytes < PAGE_BYTES
             && let Some(extent) = extents.next()

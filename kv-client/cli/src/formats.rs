@@ -65,7 +65,7 @@ impl<'a> OutputFormats<'a> {
         self
     }
 
-    /// Builds the response in one format.
+    /// Builds the response in one format. `notation` selects text or hexadecimal (`--hex`).
     pub(super) fn render(self, write_out: WriteOut, notation: Notation) -> Vec<u8> {
         let simple = self.simple;
         let text = match write_out {

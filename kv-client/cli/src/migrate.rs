@@ -85,6 +85,8 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
         }
 
         if args.cutover {
+            // A cutover stops etcd's writes by raising alarms. Existing alarms are therefore an
+            // error only if no earlier cutover was interrupted.
             migration
                 .source
                 .check_alarms(migration.standby.has_cutover)

@@ -68,6 +68,7 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
+    // If standard input is a script of commands, the password is its next line.
     if SharedStdin::is_repl_script() {
         // The script may be UTF-16. `SharedStdin` detected the encoding at its first line, so it
         // must decode this line too.

@@ -158,6 +158,7 @@ fn accepts_http_and_https_urls() {
             .client
             .is_some_and(|files| files.trusted_ca.is_none())
     );
+    // `dial` has the files for outgoing connections to other members.
     assert!(
         config
             .tls

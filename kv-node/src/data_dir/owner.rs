@@ -19,6 +19,7 @@ const CREATED_PREFIXES: [&str; 8] = [
     "tokens.",
     "wal",
     "store",
+    // The directory of self-signed certificates.
     "fixtures",
     "node-",
 ];

@@ -185,6 +185,7 @@ async fn incompatible_protocol_versions_reject_each_other() {
         "/quorate/hello",
         get(move || async move { Json(future_hello) }),
     );
+    // The fake member serves JSON over HTTP, as the peer port of release 0.1.0 does.
     let server = serve_legacy_peer(&machines[1].peer_address, router).await;
 
     let error = run_until_error(machines[2].config("n2", join_bootstrap(&[&machines[1]]))).await;

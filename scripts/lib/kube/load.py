@@ -124,6 +124,7 @@ class Counter:
 
     def _try_read(self) -> bool:
         response = self._writer.call("GET", COUNTER_PATH)
+        # An outage is no response, the status 429, or a server error.
         if response.is_outage:
             return False
         previous_state, self._latest_object = _state_of(self._latest_object), response.json()

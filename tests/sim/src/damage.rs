@@ -21,6 +21,7 @@ impl Plan {
     /// Adds damage, and removes the faults that could permanently destroy the good replica of a
     /// damaged record.
     pub(crate) fn with_damage(mut self) -> Plan {
+        // `CrashedChange` is a membership change during which the leader is killed.
         self.faults.retain(|scheduled| {
             !matches!(
                 scheduled.fault,

@@ -118,6 +118,8 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     cluster.nodes[1].kill();
 
     let seeds = cluster.addresses();
+    // The first balancer routes by announced paths, and the second sends all requests to `site`.
+    // Its `--user` adds a login, which needs a quorum even without authentication.
     let balancers = ["--web-routes", "--web-service site --user not:needed"]
         .map(|flags| Balancer::start(cluster.dir(), &format!("--seed {seeds} {flags}")));
     for balancer in &balancers {

@@ -37,6 +37,7 @@ fn each_compose_accepts_every_file() {
         return;
     }
 
+    // `Legacy` is Compose 1.29, which is tested only if it is installed.
     for compose in versions
         .into_iter()
         .flatten()

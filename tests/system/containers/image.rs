@@ -154,6 +154,7 @@ fn only_a_linux_binary_is_packaged_and_never_under_the_name_of_the_release() {
         let calls = finished.stderr_text();
         finished.assert_success();
         assert!(calls.contains("--tag quorate:demo "), "{calls}");
+        // The build argument `PREBUILT` makes the Dockerfile use a given binary.
         assert_eq!(calls.contains("PREBUILT"), is_packaged, "{calls}");
     }
 

@@ -149,6 +149,7 @@ proptest! {
             prop_assert_eq!(&actual, &expected);
 
             let odd = expected.iter().filter(|(_, value)| value % 2 == 1).count();
+            // The first closure counts a whole subtree by its summary. The second tests one value.
             prop_assert_eq!(map.count(range, |odd| Some(odd.0), |value| value % 2 == 1), odd);
 
             actual.clear();

@@ -377,6 +377,7 @@ fn order_call_options<'a>(
     CallOptions {
         token: visitor.token.as_deref(),
         idempotency_key,
+        // Sets the name of the feature for error messages.
         ..anonymous_call("Ordering")
     }
 }

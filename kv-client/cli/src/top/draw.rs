@@ -101,6 +101,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
         details_area,
     );
 
+    // The usage lists show which clients and prefixes use the store most.
     let usage_height = usage::height(screen.usage.as_ref());
     if screen.shows_usage {
         usage::draw(frame, screen.usage.as_ref(), events_area);

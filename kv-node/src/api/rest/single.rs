@@ -38,6 +38,7 @@ const NO_LEASE: i64 = 0;
 /// Reads a key.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["rev", "consistency", "watch", "decode"])?;
+    // If the query has a time, this sets `rev` to the revision that was current then.
     let query = query.resolve_revision(session).await?;
     let range = Range {
         key,

@@ -34,7 +34,7 @@ impl Membership {
     }
 
     /// Stores the result of [`Membership::find_fork_update`]. The caller must hold a
-    /// `ChangePermit`.
+    /// `ChangePermit`, which excludes other changes of the membership.
     pub(super) async fn commit_fork_update(
         &self,
         id: u64,

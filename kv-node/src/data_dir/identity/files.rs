@@ -305,6 +305,7 @@ mod tests {
         let root = dir_with_log(42);
         let former = Identity {
             removed: true,
+            // Allows the directory to be emptied for a new member.
             left: true,
             ..member(41)
         };

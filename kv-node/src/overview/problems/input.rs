@@ -78,6 +78,7 @@ impl<'a> DiagnosisInput<'a> {
             .evidence
             .get(id)
             .and_then(|evidence| evidence.storage_faults);
+        // Releases up to 0.1.3 report these faults only in the texts of their failing checks.
         reported.unwrap_or_else(|| StorageFaults::from_failing_checks(&node.failing))
     }
 

@@ -46,6 +46,7 @@ pub(super) struct PasswordAttempt {
 impl PasswordAttempt {
     pub(super) fn new(source: Source, user: Option<&str>) -> PasswordAttempt {
         PasswordAttempt {
+            // All IPv6 addresses in one /64 network count as one host.
             host: source.normalized(),
             user: user.map(hash_user_name),
         }

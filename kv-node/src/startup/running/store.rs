@@ -111,6 +111,7 @@ impl StoreOpener<'_> {
         let dir = self.dir.clone();
         let cluster_id = self.cluster_id;
         let store = spawn_blocking(move || open(&dir, cluster_id)).await??;
+        // The repair server provides this store's records to peers that repair their own.
         self.running
             .repair_server
             .start_serving(cluster_id, &store)

@@ -52,6 +52,7 @@ class Writes(unittest.TestCase):
             )
 
     def test_a_write_that_is_missing_or_has_another_revision_is_lost(self):
+        # "n" is the name of the node that gave the response.
         self.history.require_writes("n", range_response(a=2, b=3))
         for wrong_response in [range_response(a=2), range_response(a=2, b=4), {}]:
             with self.assertRaisesRegex(Failure, "acknowledged writes"):
