@@ -68,6 +68,7 @@ impl Settings {
             nodes: config.nodes,
             web: config.web,
             stats: config.stats,
+            // These two are the ports that browsers use, if port forwarding changes them.
             console_port: None,
             site_port: None,
             redirect: config.redirect,

@@ -534,6 +534,7 @@ fn build_image_from_binaries(image: &str, dockerfile: &str, binaries: &[&str]) {
         .assert_success();
     let base = base.trim();
 
+    // With `PREBUILT`, the Dockerfile installs that binary from the context and compiles nothing.
     Command::new("docker")
         .args(["build", "-q", "-t", image, "--build-arg=PREBUILT=quorate"])
         .args(["BUILDER", "RUNTIME"].map(|stage| format!("--build-arg={stage}={base}")))

@@ -78,6 +78,7 @@ pub struct LeaseSummary {
 /// All leases, and the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseTable {
+    /// The cluster clock, by which leases expire: the latest timestamp of a command.
     clock_ms: u64,
     by_id: BTreeMap<i64, Lease>,
     /// The expiry in milliseconds and the ID of each lease, the next one to expire first.
@@ -86,6 +87,7 @@ pub(crate) struct LeaseTable {
     lease_by_key: BTreeMap<Key, i64>,
     /// The memory that attached keys take in this table.
     attached_bytes: u64,
+    /// The number of leases that each client (grantor) has granted. It is not replicated.
     grants: LeaseGrants,
 }
 

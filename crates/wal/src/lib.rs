@@ -95,6 +95,7 @@ pub mod internals {
     // A `BlockingHook` wraps calls that may block for a long time.
     pub use crate::blocking::{BlockingHook, set_blocking_hook};
     pub use crate::newest_segment::NewestSegmentTracker;
+    // Here, a rewrite is the repair of a damaged log without any loss.
     pub use crate::salvage::repair::{RewriteError, RewritePlan};
     pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
     // The watermark is a separate file that records how far the log is durable.

@@ -55,6 +55,7 @@ impl Session {
         args: EndpointArgs,
         default_format: WriteOut,
     ) -> CommandResult {
+        // Unlike `self.client`, this client can log in without a leader.
         let client = &self.connect_for_diagnosis()?;
         let responses =
             query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {

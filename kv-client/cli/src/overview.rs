@@ -301,6 +301,7 @@ fn format_report(cluster: &Cluster, findings: &[Finding]) -> String {
 /// voters tolerates no more failures than a smaller one. Neither is a fault, so it is not a
 /// finding.
 fn cluster_size_note(cluster: &Cluster) -> Option<String> {
+    // An impaired member runs, but is the cause of a finding.
     let are_all_running = cluster
         .members
         .iter()

@@ -87,6 +87,7 @@ pub(super) async fn open_decoded_backup(
         remote::BackupLocation::TempCopy(copy) => source::BackupSource::from_file(Ok(copy), file)?,
         remote::BackupLocation::Archive(_) => return Ok(None),
     };
+    // If a temporary file cannot be written, the error suggests setting `TMPDIR`.
     let decoded = source.into_plain_file().map_err(suggest_tmpdir)?;
 
     // Errors are ignored here, because the caller checks the whole file and explains any damage.

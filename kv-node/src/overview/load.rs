@@ -67,6 +67,8 @@ impl Overview {
     }
 
     pub(super) fn local_request_rates(&self) -> RequestRates {
+        // A sample has this node's request counters, and `trend` keeps the samples of the last
+        // hour.
         let now = self.take_sample();
         self.0.trend.lock().rates(&now)
     }

@@ -54,6 +54,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
         return;
     }
 
+    // With `--ephemeral`, the demo keeps its data in a temporary directory.
     let with_tour = true;
     let console = ConsoleFixture::open_with_flags(with_tour, &["--ephemeral"]).await;
     let browser = &console.browser;
@@ -111,6 +112,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     browser.wait_for_text("<i>Ada").await;
 
     let web_port = console.demo.base_port + 1;
+    // Unlike the real browser above, this one is only an HTTP client for the web app.
     let site = quorate_harness::Browser::new(format!("http://127.0.0.1:{web_port}"));
     assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
     console.stop().await;

@@ -149,6 +149,7 @@ async fn external_changes_are_reported_but_are_not_violations() {
 
     let set_key = fixture.wait_for_key_of_new_round("/set/").await;
     let force = false;
+    // Given the revision of a preview, the undo would change nothing if the key was written since.
     let previewed_revision = None;
     let undo = Rewrite::undo(set_key.mod_revision, force);
     let undone = fixture

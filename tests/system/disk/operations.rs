@@ -140,7 +140,7 @@ async fn run_with_fault(
         disk.fail_at(point);
     }
 
-    let failed_operation = || disks.iter().find_map(FaultyDisk::hit);
+    let failed_operation = || disks.iter().find_map(FaultyDisk::failed_operation);
     let wait_for_fault = async || {
         while failed_operation().is_none() {
             sleep(POLL_INTERVAL).await;
@@ -177,6 +177,7 @@ async fn check_without_restart(sweep_cluster: &mut SweepCluster) -> CaseResult {
         // With `--snapshot-count=10`, this spans two snapshots.
         let writes_to_purge_log = 22;
         sweep_cluster.write(writes_to_purge_log).await?;
+        // Reads all keys from each node, and returns the first wrong response.
         sweep_cluster.find_mismatch().await
     };
     match Box::pin(check).await {

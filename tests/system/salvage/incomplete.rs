@@ -195,7 +195,7 @@ async fn no_node_starts_on_an_interrupted_restore() {
         fixture.assert_fails(line, "contains an unfinished restore");
     }
 
-    // `--shared-data-dir` must not bypass the check either.
+    // `--shared-data-dir`, with which a node uses a subdirectory, must not bypass the check either.
     let shared_dir_flags = format!("--shared-data-dir --join {}", fixture.peer_url);
     fixture
         .assert_unfinished_restore_blocks_start("new", &shared_dir_flags)
@@ -221,6 +221,7 @@ async fn no_node_starts_after_a_rejected_restore() {
 
     for arguments in [
         "short.db",
+        // With `--must-exist`, a missing backup blocks the start like any other failure.
         "missing.db --must-exist",
         "out.db --to 1",
         "out.db --name typo --initial-cluster n=http://127.0.0.1:1",

@@ -43,6 +43,7 @@ impl Fixture {
         }
     }
 
+    /// Unlike `bring_archive_up_to_date`, this takes no full backup.
     pub(crate) async fn upload_all_changes(&self) -> Shipper {
         let mut shipper = Shipper::new(self.archive.clone());
         while shipper.step(&self.source).await.unwrap() != Shipped::All {}
@@ -100,6 +101,7 @@ async fn segment_of_a_backlog_shows_that_its_writer_is_not_a_primary() {
     let mut fixture = Fixture::new(seed_with_small_reads);
     let mut shipper = fixture.upload_all_changes().await;
     fixture.put_keys(20);
+    // Fence the cluster: it stops its writes and becomes a standby of its successor.
     let successor_id = 8;
     let attempt_token = 1;
     let source = Source::fenced(successor_id, attempt_token);

@@ -250,6 +250,7 @@ impl<'a> OriginIndex<'a> {
             .iter()
             .all(|observed| observed.new_value.is_none())
         {
+            // Without an observed key, this returns the leases of all keys.
             let leases =
                 store.attached_leases(observed_changes.first().map(|observed| observed.key));
             for lease in leases {

@@ -295,7 +295,8 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
             reports.changed().await.ok()?;
             let report = reports.borrow_and_update().clone();
             if let Some(report) = report {
-                // The user may have lost a role since the last event.
+                // The user may have lost a role since the last event. Unlike
+                // `authorize_diagnosis_access`, this check writes no refusal to the audit log.
                 session.check_diagnosis_access().await.ok()?;
 
                 let select_part = report_selector(&session).await;
@@ -329,6 +330,7 @@ async fn get_revision_ages(State(state): State<HandlerState>, request: Request<B
 
 async fn trace_write(State(state): State<HandlerState>, request: Request<Body>) -> Response {
     let session = state.session(&request);
+    // Every authenticated user passes this check.
     if let Err(rejection) = session.authorize(AccessRequest::User).await {
         return Problem::from(rejection).into_response();
     }

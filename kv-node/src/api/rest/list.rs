@@ -52,6 +52,7 @@ struct Page {
 
 /// Returns the page that the query asks for. A `Problem` becomes an error response.
 pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Problem> {
+    // `resolve_revision` converts a time in the query to the revision that was current then.
     let query = Query::parse(&head.uri, PARAMETERS)?
         .resolve_revision(session)
         .await?;
@@ -160,6 +161,7 @@ async fn read_page(
 
     // Stop once all pieces have been fetched, or the page is full.
     while !pieces.is_fetched() && contents.bytes < PAGE_BYTES_MAX {
+        // `run_scan` waits for this client's turn, and then reads without blocking other tasks.
         let piece = session
             .run_scan(|| pieces.next_piece(READ_PIECE_BYTES))
             .await;

@@ -23,13 +23,15 @@ const LEADERLESS_CHECKS: u32 = 3;
 pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let serving = leadership.serving();
     let election_timeout = leadership.election_timeout();
-    // `has_leader` turns false only after the leader has been silent for a leader lease, so that
-    // time is subtracted from the limit.
+    // After `UNANSWERED_TICKS` without a leader, a member stops proposing writes. `has_leader`
+    // turns false only after the leader has been silent for a leader lease, so that time is
+    // subtracted from the limit.
     let long_leaderless_after =
         leadership.tick_interval() * limits::UNANSWERED_TICKS - leader_lease(election_timeout);
     let mut leaderless_checks = 0_u32;
     let check_interval = election_timeout / 2;
     let sample_gap = election_timeout / 50;
+    // A stalled leader has neither handled this node's calls nor committed anything for some time.
     let has_working_leader = || leadership.has_leader() && !leadership.has_stalled_leader();
 
     loop {

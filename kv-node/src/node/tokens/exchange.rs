@@ -213,6 +213,7 @@ async fn exchange(
         changes: BASE64.encode(changes),
     };
 
+    // After a change of a member's peer URLs, its node may still run at the former ones.
     for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
         let received = match client
             .call::<ExchangeResponse>(url, RPC_NAME, &request, RESPONSE_TIMEOUT)

@@ -99,6 +99,7 @@ fn validity_finding(
         describe_validity(nearest_s)
     );
 
+    // A certificate is identified by the command-line flag that names its file.
     let mut flags_by_member_and_validity: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for AffectedCertificate {
         reporter,

@@ -82,6 +82,8 @@ impl Running {
 
         tracing::info!("this node has left its cluster");
         node.inner.read_index.mark_removed();
+        // `removed` keeps this member from starting again. `left` allows its directory to be
+        // emptied for a new member.
         self.update_identity(|identity| {
             identity.removed = true;
             identity.left = true;
@@ -101,6 +103,7 @@ impl Running {
         record_time_if_leader(node);
         node.inner.leader_transfer.step_down().await;
 
+        // `stop` closes only the client ports. The peer ports have their own token, `stop_peers`.
         self.stop.cancel();
         self.client_servers.close();
         self.client_servers.wait().await;

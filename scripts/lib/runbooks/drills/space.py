@@ -26,6 +26,7 @@ def compact_to_current_revision(drill: Drill) -> None:
             'quorate compact --physical "$(quorate get any --prefix --count-only -w json | '
             'jq .header.revision)"'
         ),
+        # The command is not in the runbook itself, but in this section, to which it links.
         link="sizing.md#freeing-space",
     )
 

@@ -112,6 +112,8 @@ impl World {
             .collect();
         self.net.cut(&links);
         if self.chance_percent(50) {
+            // This also records which writes survive the crash, so that nodes are blamed only for
+            // other losses.
             self.inject_destructive_faults(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
             outvoted.iter().for_each(|host| self.start(*host));
         }

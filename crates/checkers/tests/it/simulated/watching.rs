@@ -32,6 +32,7 @@ pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) 
             random,
         ));
     }
+    // Resumed watches count as advanced requests, like locks and leases.
     if !plan.uses_advanced_requests {
         return records;
     }
