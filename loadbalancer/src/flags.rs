@@ -9,6 +9,7 @@ use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Credentials};
 
 use crate::access_log::AccessLog;
+// The flags of `Args` and `Options` were released as public structs.
 use crate::args::{Args, Options};
 use crate::balancer::StartError;
 use crate::check::CheckTiming;
@@ -186,6 +187,7 @@ fn new_store_client(
     };
 
     let client = Client::new(config)?;
+    // If the password comes from a file, the client reads it again whenever it is rejected.
     set_password_file(&client, password_file(&args.login));
     Ok(client)
 }

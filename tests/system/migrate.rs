@@ -134,6 +134,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
                 .run_async()
                 .await
         };
+        // `--abandon` lets etcd accept writes again after an interrupted cutover.
         migrate_with("--abandon").await.assert_success();
 
         // The second attempt follows etcd until another command has performed the cutover.

@@ -62,6 +62,8 @@ pub struct Archive {
     local_dir: Option<PathBuf>,
     /// Bytes of all downloads so far.
     received_bytes: Arc<AtomicU64>,
+    /// Times out a request to which the store does not respond. `await_upload` allows more time
+    /// than `await_response`, depending on the size of the upload.
     deadline: Deadline,
     /// Whether `store` is a cloud provider's client with [`RetryPolicy::Brief`]. It is false if the
     /// retries are already extended, and for local or simulated stores, which do not retry.

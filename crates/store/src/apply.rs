@@ -90,6 +90,7 @@ pub(crate) fn apply(
     let prefetched = prefetch(live, commands(entries)).map_err(|fault| match fault {
         // Nothing has changed, so the call can be repeated after the repair.
         StoreFault::Damaged(_) => fault,
+        // Marks the store as failed, unless the disk is only full.
         _ => live.record_fault(fault),
     })?;
 
@@ -105,6 +106,7 @@ pub(crate) fn apply(
             continue;
         };
 
+        // Takes the command out of its wrapper, and unpacks a large revision that a standby copies.
         let command = &*log_command.resolve_command(&core.state);
         let values = CurrentValues {
             live,

@@ -74,6 +74,7 @@ pub(crate) fn client_port(
         .merge(admin::standby::router())
         .with_state(api.clone())
         .merge(admin::cluster::router(api.clone(), overview))
+        // Rejects a write with a precondition or a dry-run option that its route would ignore.
         .route_layer(axum::middleware::from_fn(
             web::write_guard::reject_unsupported,
         ))

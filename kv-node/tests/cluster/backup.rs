@@ -132,6 +132,7 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     nodes[0].put("new", "1").await;
 
     // Nodes that join later, and nodes that restart, have all data.
+    // `dynamic_bootstrap` stands for `--join` with these machines and `--bootstrap-expect 3`.
     nodes.push(start(new_machines[3].config("n3", dynamic_bootstrap(&new_machines, 3))).await);
     assert_eq!(nodes[3].get("k0").await.unwrap().len(), 2000);
     wait_for_equal_hashes(&nodes).await;

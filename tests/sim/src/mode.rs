@@ -10,6 +10,8 @@ pub(crate) const DEFAULT_DURATION_S: u64 = 360;
 /// The kind of plan. The flags of the group `kind` exclude each other.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlanMode {
+    // `--sites` (several clusters with an archive) and `--restores` (lost, restored and copied
+    // disks) are separate simulations, whose flags are defined by the commands.
     /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose
     /// their own
     #[arg(long, default_value_t = DEFAULT_DURATION_S)]

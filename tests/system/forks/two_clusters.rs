@@ -71,6 +71,7 @@ async fn grow_to_two_members() -> ForkFixture {
 
 #[tokio::test]
 async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_data() {
+    // `joining` starts the nodes with `--join` and this `--bootstrap-expect`.
     let initial_size = 3;
     let mut fixture = start_with_old_key(Launcher::new(3).joining(initial_size)).await;
     fixture.pause(1).await;

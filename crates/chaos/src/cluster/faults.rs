@@ -120,6 +120,7 @@ impl Cluster {
 
     /// Undoes the effects of an interrupted fault on networks, disks, clocks and processes.
     pub(crate) fn undo_all_faults(&mut self) -> anyhow::Result<()> {
+        // Only a temporary cluster, which this process starts for one run, has a packet filter.
         if let Deployment::Temporary(launcher) = &self.deployment {
             let cut_links = BTreeSet::new();
             let loss_percent = 0;

@@ -145,6 +145,7 @@ fn read_blocks_of_kind(path: &Path, bytes_max: usize, kind: BlockKind) -> io::Re
             BlockKind::TrustedCertificate | BlockKind::Pkcs7 | BlockKind::Pkcs12
         )
     });
+    // Stray data lies outside all blocks, but looks like a part of a damaged one.
     if let Some(cause) = unsupported
         .and_then(describe_block)
         .or(file.stray_data_error)

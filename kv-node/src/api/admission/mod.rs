@@ -184,6 +184,7 @@ impl StartupAdmission {
     }
 
     async fn handle_request(self, request: Request) -> Response {
+        // Another node has mistaken this port for the peer port.
         if probes::is_peer_request(request.uri()) {
             return probes::not_found(request).await;
         }
@@ -296,6 +297,7 @@ impl StartupAdmission {
             let Ok(response) = self.startup_router.clone().oneshot(request).await;
             return response;
         }
+        // `StoredUsers` is the requirement of a login that only serves to show the cluster's state.
         if requirement == Requirement::StoredUsers && is_quorate_client_call {
             return starting::reject_login(&self.progress.borrow());
         }

@@ -277,6 +277,7 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let call = self.api.metrics().start_call(Method::Campaign);
         let session = self.api.session(&request);
+        // In etcd, the errors of the Lock and Election services lose their gRPC code. Do the same.
         call.end(map_to_lock_service_error(
             self.campaign(&session, request.into_inner()).await,
         ))

@@ -176,6 +176,7 @@ impl LeaderTransfer {
             probes::CONNECTIVITY_CALL,
             LeaderTransfer::probe_voters,
         );
+        // Answer the probes that other members address to this one.
         let calls = self.probe_target(self.local_id()).register_calls(calls);
         self.register_handler(
             calls,

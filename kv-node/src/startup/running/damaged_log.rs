@@ -165,6 +165,7 @@ fn repair_log(
     open_store: &OpenStore,
 ) -> Result<(), RepairError> {
     let dir = data_dir.join(log_dir::LOG_DIR);
+    // The log's ID is the node's, so the salvage needs no intact header to read it from.
     let log = salvage_with_id(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
 

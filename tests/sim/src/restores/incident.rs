@@ -65,6 +65,8 @@ impl World {
                 4..6 => self.transfer_leadership(host).await,
                 _ if !self.should_run(host) => self.start(host),
                 6 if may_take_down => self.stop(&[host]).await?,
+                // `inject_destructive_faults` records which writes survive, so that no node is
+                // blamed for those that the fault destroys.
                 7 if may_take_down => self.inject_destructive_faults(|| self.crash(host))?,
                 _ => {}
             }
@@ -106,6 +108,8 @@ impl World {
         let has_intact_majority = incident.replaced.len() * 2 < self.host_count.get();
 
         let must_lose_nothing = self.inject_incident(incident, foreign_host).await?;
+        // Lagging members stop counting as intact if a replaced disk starts before an intact
+        // majority runs, because together they can elect a leader that lacks committed entries.
         self.mark_lagging_members_affected(&start_order)?;
         self.forks.replace(ForkTracker::default());
 

@@ -39,6 +39,7 @@ impl FrontendServers {
         }
 
         let added_web_app_port = reserve_port()?;
+        // How a further web app is started during the run.
         let scaling = ScalingMethod::Process(launcher, added_web_app_port);
         FrontendServers::new(balancer, urls, web_apps, scaling)
     }

@@ -81,6 +81,7 @@ fn correct_history() -> SiteHistory {
         revision: 3,
         rows: vec![row(3), row(2)],
         source: UpdateSource::Page {
+            // The timestamp of the last row. Older names are on further pages.
             ends_at: Some("time2".into()),
         },
     };

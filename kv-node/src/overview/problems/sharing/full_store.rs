@@ -22,6 +22,8 @@ struct Cause {
 }
 
 /// Adds the cause to a finding, and replaces its general remedy.
+///
+/// `audience` says who reads the finding: only root may see the names of prefixes and clients.
 pub(super) fn add_cause(finding: &mut Finding, attribution: &Attribution, audience: Audience) {
     let Some(sizes) = &attribution.sizes else {
         return;
@@ -57,6 +59,7 @@ pub(super) fn add_cause(finding: &mut Finding, attribution: &Attribution, audien
 /// preview.
 fn lease_cause(attribution: &Attribution, audience: Audience) -> Cause {
     let count = attribution.leases.count - attribution.leases.without_keys;
+    // The client that has granted more than half of these leases, if there is one.
     let holder = leases::majority_holder(&attribution.lease_holders.with_keys, count);
     let flag = leases::holder_flag(holder, audience).unwrap_or_default();
 
