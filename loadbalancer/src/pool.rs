@@ -203,6 +203,8 @@ impl Pool {
                 state == wanted
             })
         };
+        // `is_last_resort` holds for any backend, even a healthy one, that may be tried when none
+        // is usable.
         if backends.iter().any(|backend| backend.is_last_resort()) {
             Circuit::Closed
         } else if has_backend_in(State::HalfOpen) {

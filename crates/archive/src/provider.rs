@@ -80,6 +80,7 @@ fn build_s3_store(
     let store = builder
         .with_url(url.as_str())
         .with_retry(retries.config())
+        // The policy also wraps the HTTP client, to observe and adjust the retries.
         .with_http_connector(retries)
         .build()
         .map_err(config_error)?;
@@ -166,6 +167,7 @@ fn with_certificates_from_file(
         ));
     }
 
+    // Decodes the text from UTF-8, or from UTF-16 as Windows PowerShell writes it.
     let pem = kv_input::decode(&bytes).map_err(|error| bundle_error(&error))?;
     match Certificate::from_pem_bundle(pem.as_ref()) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates

@@ -415,6 +415,7 @@ impl Port {
         connection: Arc<Connection>,
         service: BoxService,
     ) -> Result<(), BoxError> {
+        // `sniff` reads the first bytes to tell HTTP/2 from HTTP/1.1.
         let Some(stream) = self
             .stop
             .run_until_cancelled(sniff(stream))
@@ -452,6 +453,7 @@ impl Port {
         serve_until_stopped(Pin::new(&mut http), &self.stop).await?;
 
         let http1::Parts { io, read_buf, .. } = http.into_parts();
+        // `stream_receiver` gets the stream back once the upgrade handler has dropped it.
         let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
         // `linger` discards input until the client closes its side, because the client may still be
         // sending a request that has been rejected. While the port is stopping, idle clients must
@@ -469,6 +471,7 @@ impl Port {
         connection: Arc<Connection>,
         service: BoxService,
     ) -> Result<(), BoxError> {
+        // The client has sent the preface, so the timeout for its first request no longer applies.
         connection.mark_established();
         match self.clients.closed_startup_gate() {
             // Boxed, because few connections need it.
@@ -536,6 +539,7 @@ impl Port {
         service: BoxService,
         stop: &CancellationToken,
     ) -> Result<(), BoxError> {
+        // `AuthorityRewriter` replaces an invalid `:authority`, which some of etcd's clients send.
         // `BatchingStream` yields to other tasks, so that their responses are sent together.
         // `poll_connection` does not poll the connection during such a yield.
         let stream = BatchingStream::new(AuthorityRewriter::new(stream), connection.clone());

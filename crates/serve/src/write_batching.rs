@@ -129,6 +129,7 @@ impl<T> BatchingStream<T> {
     /// Grows the buffer to its full size at the first full frame. More frames usually follow, and
     /// growing for each one would copy the response repeatedly.
     fn reserve_for_write(&mut self, bytes: usize) {
+        // `PAYLOAD_BYTES_MAX` is HTTP/2's default limit for the payload of a frame.
         if bytes >= PAYLOAD_BYTES_MAX as usize {
             self.buffer
                 .reserve(BUFFER_FULL_BYTES.saturating_sub(self.buffer.len()) + bytes);

@@ -455,6 +455,7 @@ fn name_list_formats<'a>(
     names: &'a [String],
 ) -> OutputFormats<'a> {
     OutputFormats::new(
+        // A sparse object omits empty and zero fields, like Go's `omitempty`.
         move || json::sparse_object([("header", json::header(header)), (json_field, names.into())]),
         || names.iter().map(|name| plain(name) + "\n").collect(),
     )

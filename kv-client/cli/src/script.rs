@@ -31,6 +31,7 @@ pub(super) struct TxnScript {
     pub(super) success_views: Vec<RangeView>,
     pub(super) failure_views: Vec<RangeView>,
     /// The deletions of both branches that have a range end, but not `--range`.
+    /// That flag confirms that a range is intended, so these cause a warning.
     pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
     /// Whether the input had no line at all, not even an empty one.
     pub(super) is_input_empty: bool,

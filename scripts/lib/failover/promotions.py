@@ -118,6 +118,7 @@ def force(pair: ClusterPair, random: Random) -> str:
         "archive", "reports an archived revision", lambda archive: archive.get("revision")
     )["revision"]
     old_primary.kill()
+    # Returns the time once the ledger has recorded the outcome of all writes to that cluster.
     killed_at = pair.load.wait_for_pending_response(old_primary)
     pair.take_over_by_force(archived_revision)
 
@@ -171,6 +172,7 @@ def rescue(pair: ClusterPair, _random: Random) -> str:
     # If the kill came too late, the standby was the primary for a moment, and the old one may have
     # copied some of its writes.
     standby_writes = pair.ledger.writes(standby.name, began)
+    # Without a reason, the writes may or may not exist afterwards.
     pair.ledger.discard(standby_writes, reason=None)
 
     pair.force_promotion(primary)

@@ -213,6 +213,7 @@ def _client_survival_steps(context: SectionContext) -> list[Step]:
 
 
 def _failover_steps(context: SectionContext) -> list[Step]:
+    # A source is what the standby follows: the primary cluster or its archive.
     names = [f"{drill}.{source}" for drill in DRILLS for source in SOURCES]
 
     steps = []
@@ -239,6 +240,7 @@ def _runbook_steps(context: SectionContext) -> list[Step]:
 
 def _kubernetes_steps(context: SectionContext) -> list[Step]:
     runs = {
+        # --short injects each fault only once. The store "balancer" is Quorate behind its balancer.
         "short": ["--short"],
         "quorate": ["--stores", "quorate"],
         "balancer": ["--stores", "balancer"],
@@ -301,6 +303,7 @@ def _etcd_comparison_steps(context: SectionContext) -> Iterator[Step]:
         )
         yield Step(
             str(index),
+            # scripts/oracle installs a release of etcd, and prints its directory.
             ["bash", "-c", 'ETCD=${ETCD:-$(scripts/oracle 3.5)/etcd} exec "$@"', "bash", *test],
             variables,
             amount=sequences,
@@ -323,6 +326,7 @@ def _chaos_steps(context: SectionContext) -> Iterator[Step]:
     runs = [
         ["soak", "--seconds", "45"],
         ["lose-cluster"],
+        # --diagnosis also checks that `quorate status` reports each fault.
         ["soak", "--seconds", "45", "--diagnosis"],
     ]
     for index in count():
@@ -421,6 +425,7 @@ def _simulation_section(
                     *mode_flags,
                     *options,
                     *plant_flags,
+                    # Saves the plan of each failing seed in this folder.
                     "--keep",
                     context.folder,
                 ],

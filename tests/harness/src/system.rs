@@ -65,6 +65,7 @@ fn start_balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
             ("--listen-http", address(ports.http())),
             ("--listen-stats", address(ports.stats())),
             ("--seed", cluster.addresses()),
+            // The balancer finds the web apps by their announcements under this name.
             ("--web-service", "webapp".to_owned()),
         ],
     );

@@ -122,6 +122,7 @@ async fn services_command_reports_unhealthy_and_invalid_announcements() {
 
     // Add two path reservations, an unreachable instance with a misspelled field, and an invalid
     // announcement whose key contains a terminal escape sequence.
+    // A reservation is a key `services/NAME` that keeps paths for that service alone.
     let unused_url = url(reserve_ports(1));
     fixture
         .run_script(&format!(

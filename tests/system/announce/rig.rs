@@ -100,6 +100,7 @@ impl AnnounceFixture {
     pub(super) fn start_balancer(&self) -> (Process, u16) {
         let port = reserve_ports(3);
         let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
+        // `--web-routes` routes requests to services by the paths that they announce.
         let script = format!(
             "exec quorate balancer --seed $ETCDCTL_ENDPOINTS --web-routes --check-timeout 30s \
              --listen-http {http} --listen-client {client} --listen-stats {stats}"

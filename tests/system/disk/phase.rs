@@ -170,6 +170,7 @@ async fn trigger_index_save(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let marker = index_marker_key();
     let count_markers = |sweep_cluster: &SweepCluster| {
         let files = read_value_files(sweep_cluster.cluster.dir());
+        // A prefix is the first few bytes at a place where one of the test's values may begin.
         let prefixes = files.values().flat_map(|file| find_value_prefixes(file));
         prefixes
             .filter(|(prefix, _)| marker.starts_with(prefix))

@@ -76,12 +76,14 @@ async fn a_single_node_loses_nothing_to_failed_operations() {
         (Phase::Flush, Fault::Full, "write", VALUE_FILE),
         (Phase::Flush, Fault::Io, "sync", MANIFEST_FILE),
         (Phase::Compact, Fault::Kill, "remove", VALUE_FILE),
+        // `Format` is an upgrade of the store's format.
         (
             Phase::Format,
             Fault::Kill,
             "rename",
             CURRENT_GENERATION_FILE,
         ),
+        // `NoManifest` is the first start on a store from a release that wrote no manifest.
         (Phase::NoManifest, Fault::Kill, "rename", MANIFEST_FILE),
     ];
     assert_survives_faults(SINGLE_NODE, &cases).await;

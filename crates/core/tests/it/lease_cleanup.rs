@@ -120,6 +120,7 @@ fn grantors_are_bounded_and_forgotten_with_their_leases() {
     // The five grantors above the limit share the additional entry `Unknown`.
     assert_eq!(grants.by_grantor().count(), GRANTORS_MAX + 1);
     assert_eq!(grants.counts_for(&Grantor::Unknown).count, 5);
+    // Leases without keys do not count towards the store's quota.
     assert_eq!(quota_memory_bytes(&fixture.state), 0);
 
     assert!(fixture.revoke_all(None).is_empty());

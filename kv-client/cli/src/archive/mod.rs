@@ -116,6 +116,7 @@ async fn verify_archive(
     if let Some(max_lag) = options.max_lag {
         let client = global.connect(global.config())?;
         let lag_check = LagCheck::start(&client, max_lag).await?;
+        // The archive must have the revision that was current `max_lag` ago.
         timeline = lag_check
             .wait_for_revision(archive, read_flags, timeline)
             .await?;
@@ -204,8 +205,10 @@ fn format_json(listing: &[(Vec<Span>, Timeline)], default_timeline_number: Optio
             "timeline": timeline.number,
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
             "history": timeline.lineage().map(|lineage| format!("{:x}", lineage.id)),
+            // The numbers of the timelines that have diverged from this one.
             "rivals": timeline.conflicts(),
             "is_default": Some(timeline.number) == default_timeline_number,
+            // The ID of the cluster that has replaced this timeline's cluster by force.
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
             "spans": spans.collect::<Vec<_>>(),

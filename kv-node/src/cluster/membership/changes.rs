@@ -63,6 +63,7 @@ impl Membership {
             change,
         };
         let request = &request;
+        // `Leave` is a member's own request to be removed, whereas `Remove` comes from a client.
         let is_leaving = matches!(request.change, Change::Leave { .. });
         let initial_term = self.leadership.leading_term();
 
@@ -148,6 +149,7 @@ impl Membership {
     async fn change_with_permit(self, permit: ChangePermit, change: Change) -> ChangeResponse {
         // Never 0, which means no member in etcd.
         let new_member_id = rand::random::<u64>().max(1);
+        // `permit.read_index` covers every write acknowledged before the permit was requested.
         let roster = match change {
             Change::Promote { id } => self.roster_for_promotion(id, permit.read_index).await,
             _ => self.roster(),
@@ -172,6 +174,7 @@ impl Membership {
             _ => None,
         };
         let (id, result) = match change {
+            // A learner may replace the member. The plan fails if the cluster cannot spare it.
             Change::Leave { id } => match roster.plan_leave(id) {
                 Ok(action) => (id, self.execute_action(action).await),
                 Err(refusal) => return ChangeResponse::Refused(refusal),

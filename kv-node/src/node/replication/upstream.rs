@@ -233,6 +233,7 @@ impl Upstream {
         };
 
         if let FetchOutcome::Changes(changes) = &outcome {
+            // `changes.source` is the source's own source: it has one if it is a standby or fenced.
             cursor.role = changes
                 .are_current()
                 .then(|| Role::from_source(changes.source, changes.to.revision));
@@ -299,6 +300,7 @@ impl Upstream {
                 fence_cluster(client, Source::fenced(successor_id, token), primary_term).await
             }
             Upstream::Archive(archive) => {
+                // A `Waiting` successor takes over only once it has the source's last write.
                 let successor = Successor::Waiting {
                     cluster_id: successor_id,
                     token,
@@ -516,6 +518,7 @@ fn newest_backup(timeline: &Timeline, after_revision: i64) -> Option<&kv_archive
     timeline
         .backups
         .iter()
+        // A backup is present if the archive has its object, with the right size.
         .rfind(|backup| backup.is_present() && backup.position.revision > after_revision)
 }
 
@@ -539,6 +542,7 @@ pub(super) async fn fence_cluster(
     source: Source,
     primary_term: Option<PrimaryTerm>,
 ) -> Result<(), ReplicationError> {
+    // `redirect` sets the cluster's source. A fenced source makes even a primary stop its writes.
     let change = StandbyChange::redirect(source)
         .to_bytes()
         .expect("it is small");

@@ -168,6 +168,7 @@ impl PasswordWorker {
                     self.run_job(attempt, job);
                     queue = self.queue.lock();
                 }
+                // All queued attempts are being delayed because of earlier wrong passwords.
                 NextAction::WaitUntil(deadline) => {
                     self.job_added.wait_until(&mut queue, deadline);
                 }

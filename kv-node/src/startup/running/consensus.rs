@@ -81,6 +81,7 @@ impl Running {
             RaftStorage {
                 wal: wal.clone(),
                 store: store.clone(),
+                // The terms of the log, by which members detect a fork.
                 history: self.term_history.clone(),
             },
             watch_hub.clone(),
@@ -108,6 +109,7 @@ impl Running {
             LogStore::with_observers(
                 wal.clone(),
                 instruments.clone(),
+                // The channel on which the log store publishes how far the log reaches.
                 network.log_extent().clone(),
                 self.term_history.clone(),
             ),
@@ -210,6 +212,7 @@ impl Running {
                 watch_progress_interval: self.settings.watch_progress_interval,
                 is_serving: watch::Sender::new(false),
                 tokens: Default::default(),
+                // Limits the number of requests that wait for a leader.
                 leader_waits: Semaphore::new(LEADER_WAITS_MAX),
                 leader_transfer,
                 proposer,
@@ -226,6 +229,7 @@ impl Running {
                 archive_and_standby_status: Default::default(),
                 source: standby_source,
                 cluster_config,
+                // The lineage and the revision from which the cluster was restored.
                 restored_from: is_restored
                     .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
                 last_led_at: Default::default(),

@@ -42,10 +42,12 @@ impl World {
         let current_member = others[1];
         self.stop(&[lagging_member]).await?;
         self.check_majority_serves().await?;
+        // This records which writes survive the crash, so that nodes are not blamed for the others.
         self.inject_destructive_faults(|| {
             self.crash_before_store_sync(absent_member, before_catching_up)
         })?;
         self.start(absent_member);
+        // Unlike `check_majority_serves`, this also checks the status that the majority reports.
         self.check_majority_health().await?;
 
         // Now the quorum consists of the restarted member and the one that has stayed behind.
