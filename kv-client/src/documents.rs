@@ -152,6 +152,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         let start_key = match after {
             // The smallest key after this document.
             Some(name) => (self.key_of(name) + "\0").into(),
+            // The prefix itself, or `\0` if it is empty, because servers reject an empty key.
             None => prefix_start(self.prefix.as_bytes()),
         };
         let request = RangeRequest {

@@ -63,8 +63,10 @@ export function archiveCard() {
 /** @returns {[string, string]} the CSS class and the text */
 function stateOfArchive(archive) {
   if (!archive) return ["soft", "This cluster has no archive. With --archive, it can be restored to any second."];
+  // Archiving is blocked until an operator acts, for example if the archive is another cluster's.
   if (archive.is_refused) return ["bad", `Uploads have stopped. ${asSentence(archive.error)}`];
   if (archive.error) return ["warn", `${formatTimeSpan(archive.lag_ms)} behind. ${asSentence(archive.error)}`];
+  // `loss` describes an object that was found missing from the archive.
   if (archive.loss) return ["warn", `A new full backup is in progress, because ${archive.loss}.`];
   if (archive.revision === null) return ["warn", "The leader has not reached the archive yet."];
   if (archive.backup_unix_ms === null) return ["warn", "The newest revisions can be restored once a full backup has been uploaded."];

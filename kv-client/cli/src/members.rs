@@ -227,6 +227,7 @@ impl Session {
         match &action.command {
             MemberCommand::List => {
                 let is_linearizable = action.consistency == Consistency::Linearizable;
+                // Unlike `self.client`, this client can log in without a leader.
                 let response = self
                     .connect_for_diagnosis()?
                     .member_list(is_linearizable)
@@ -541,6 +542,7 @@ impl Session {
 }
 
 fn alarms_json(response: &AlarmResponse) -> Json {
+    // `sparse_object` omits zero and empty fields, like Go's `omitempty`.
     let alarms = response.alarms.iter().map(|alarm| {
         json::sparse_object([
             ("memberID", alarm.member_id.into()),

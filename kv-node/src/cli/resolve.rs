@@ -33,6 +33,7 @@ impl Args {
     /// URLs, those are taken from its data directory.
     pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
         let archive_and_standby = self.copies.options()?;
+        // The newest formats that the node may use.
         let formats = self.compatibility.formats(&archive_and_standby)?;
         // Reject the flags of etcd that are not supported.
         self.etcd.check()?;
@@ -159,6 +160,7 @@ impl Args {
             name_resolver: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
             sample_resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
+            // The node probes its links to peers, and logs problems.
             runs_diagnostics: true,
             flags_to_persist: Some(local_member),
         })

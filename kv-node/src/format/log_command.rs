@@ -118,6 +118,7 @@ impl TxnView<'_> {
 /// See [`FormatError`].
 pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatError> {
     let (version, body) = frame::verify_and_split(frame)?;
+    // `WITH_QUOTAS_VERSION` marks a write that prefix quotas apply to, or a change of a quota.
     if version != WITH_QUOTAS_VERSION {
         return decode_body(frame, version, body);
     }
@@ -173,6 +174,7 @@ fn decode_body<'a>(
             return Ok(LogCommand::CopyLarge { revision, authors });
         }
         (AMENDMENT_VERSION, _) => {
+            // `expected` is the encoded configuration that the amendment replaces.
             let (expected, cluster_config, command): (_, Bytes, _) = frame::deserialize(body)?;
             // Only checks that the configuration can be decoded.
             ClusterConfig::decode(&cluster_config)?;
@@ -183,6 +185,7 @@ fn decode_body<'a>(
             }));
         }
         (REVOCATION_VERSION, _) => {
+            // A lease is revoked only if none of its keys was written after `key_revision_max`.
             let (key_revision_max, command) = frame::deserialize(body)?;
             return Ok(LogCommand::RevokeLeases {
                 command,

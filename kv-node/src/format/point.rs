@@ -73,6 +73,7 @@ impl<M: WireForm<Member>> WireForm<RaftPoint> for PointWithConfigForm<M> {
     }
 }
 
+// `MemberV1` has the fields of the first release. `MemberV2` is JSON, and can hold any field.
 versions!(RaftPoint {
     1 => PointForm<MemberV1>,
     2 => PointForm<MemberV2>,

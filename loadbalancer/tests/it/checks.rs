@@ -27,6 +27,8 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
         backend.readyz_status.store(status, SeqCst);
         let fixture = Fixture::start(test_config()).await;
 
+        // The balancer finds its web servers by resolving `apps`, and its nodes by resolving
+        // `nodes`.
         for (kind, name, state) in [
             (Kind::Web, "apps", web_state),
             (Kind::Node, "nodes", node_state),

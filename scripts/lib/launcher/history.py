@@ -165,6 +165,8 @@ class History:
             "faults": self.faults,
             # The checkers' name for writers whose requests are not in the history.
             "strangers": has_other_writers,
+            # Skips the read-your-writes check: older releases acknowledge a write before they apply
+            # it locally.
             "older_release": has_older_release,
         }
         (folder / "settings.json").write_text(json.dumps(settings))
@@ -172,6 +174,7 @@ class History:
             "".join(f"{json.dumps(record)}\n" for record in self.records)
         )
 
+        # `--again` checks the history in a folder instead of starting a new run.
         checkers = subprocess.run(
             [quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False
         )
@@ -200,6 +203,7 @@ class History:
                 self.cluster_ids.add(answer["header"]["cluster_id"])
             outcome = {"ok": {"revision": revision_of(answer), "reply": to_reply(answer)}}
         else:
+            # A refusal means that the request was certainly not executed.
             outcome = {"failed" if response.is_refusal else "unknown": str(response)}
 
         self.record(client, endpoint, start_ns, request, outcome)

@@ -48,6 +48,7 @@ pub(crate) struct SimulateArgs {
     /// Number of seeds to run at the same time
     #[arg(long, default_value_t = 1)]
     jobs: usize,
+    // The flags that choose the kind of plan, such as `--busy`. They form the group `kind`.
     #[command(flatten)]
     mode: PlanMode,
     /// Simulate several clusters with an archive, and an operator

@@ -128,7 +128,8 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.wait_until_archived(site.write_keys("later", 1).await)
         .await;
     let listed = list_timelines(&env, &url);
-    // For each timeline: whether it is the default, and its last revision.
+    // For each timeline: whether it is the default, and its last revision. A span is a range of
+    // revisions without a gap.
     let ends: Vec<_> = listed
         .iter()
         .map(|timeline| {

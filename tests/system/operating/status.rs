@@ -127,6 +127,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
 #[tokio::test]
 async fn a_user_sees_what_a_forming_cluster_waits_for() {
     let initial_size = 3;
+    // The nodes find each other with `--join`, and bootstrap once `initial_size` have started.
     let mut cluster = Launcher::new(initial_size).joining(initial_size).prepare();
     // Start only one of the nodes that the cluster needs to form.
     cluster.nodes[0].start_or_restart();

@@ -31,6 +31,7 @@ proptest! {
     /// Without a watch over all keys, the checkers must infer which operation created a revision.
     #[test]
     fn history_without_a_global_watch_passes(seed: u64) {
+        // Advanced requests are locks, leases, reads of old states and resumed watches.
         check_plan_passes(&Plan { has_global_watch: false, uses_advanced_requests: false, ..Plan::new(seed) })?;
     }
 }

@@ -71,6 +71,7 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     }
 
     assert!(!store.save_index().expect("declines"));
+    // `live_bytes` is the size of the keys and values before compression.
     assert!(used_bytes(&store) > store.live_bytes());
     assert!(used_bytes(&reference) < reference.live_bytes() / 2);
     assert_equal(&store, &reference);

@@ -71,6 +71,7 @@ impl ClusterService {
         let detail = match &change {
             Change::Add { peer_urls, .. } => peer_urls.join(","),
             Change::Update { id, peer_urls } => format!("member {id:x} at {}", peer_urls.join(",")),
+            // `Leave` is a removal in which a learner, if there is one, takes the member's place.
             Change::Remove { id } | Change::Promote { id } | Change::Leave { id, .. } => {
                 format!("member {id:x}")
             }

@@ -157,6 +157,7 @@ fn pruning_import() -> Rewrite {
     Rewrite::Import {
         entries: vec![entry("a1"), entry("a2")],
         prune_scope: Some(prefix_a()),
+        // The entries do not come from a backup or an archive.
         is_restore: false,
     }
 }

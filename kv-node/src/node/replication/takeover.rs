@@ -97,6 +97,7 @@ impl StandbyLeader<'_> {
                     is_forced,
                 ));
                 cluster_config.fallback = fallback;
+                // From here on, the promotion can only be completed, not abandoned.
                 cluster_config.is_forcing = true;
                 cluster_config.replaced_cluster = role.remote_cluster_id();
             })

@@ -66,6 +66,7 @@ fn is_stopping_or_failed(node: &Node) -> bool {
     let metrics = node.inner.raft.metrics();
     let has_raft_stopped = metrics.borrow_watched().running_state.is_err();
     has_raft_stopped
+        // The node has begun to stop. This is not the token that is cancelled at Raft's shutdown.
         || node.shutdown_token().is_cancelled()
         || node.inner.restart_reason.get().is_some()
         // The store cannot write, because its disk is full or has failed.

@@ -116,6 +116,8 @@ USES: runner.LibraryUses = {
         use, client, "/v3electionpb.Election/Campaign", lease=2
     ),
     "login": lambda use, _: use.call_on_cues(lambda: Connection(use).read()),
+    # Calls often enough for the token to stay valid, but reaches each member less than once per
+    # TTL.
     "token": lambda use, client: use.call_within_token_ttl(lambda: client.put(use.key)),
     "auth-read": lambda use, client: use.call_on_cues(lambda: client.call("Auth/RoleList").roles),
     "members": lambda use, client: use.call_on_cues(

@@ -48,6 +48,7 @@ impl ValueLog {
         self.mirror_to_new_index(writer, &batch);
         checkpoint::mirror_to_new_manifest(writer, &batch);
         writer.sled_disk_bytes = self.with_index(|index| index.size())?.disk_bytes;
+        // Recompute the reported size of the index from those of sled and the manifest.
         self.update_index_size(writer);
         Ok(())
     }

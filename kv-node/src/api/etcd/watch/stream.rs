@@ -433,6 +433,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             previous: create.prev_kv,
             tag: id,
         };
+        // Watches with the same profile can share their encoded events.
         let profile = EncodingProfile::from_spec(&spec);
         let Ok((feed_key, revision)) = self.feed.add_for_client(spec, self.session.client_id())
         else {
@@ -495,6 +496,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             .iter()
             .filter_map(Notification::last_revision)
             .max();
+        // Whether users or roles may have changed since the last check, at least up to `revision`.
         if self.auth_changes.changed_before(revision).await {
             let mut denied = Vec::new();
             for (id, watch) in &mut self.watches {

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use kv_core::internals::{Promotion, Role};
 
-/// A planned promotion is given up after this time without progress.
+/// A planned promotion, one without force, is given up after this time without progress.
 const PLANNED_TIMEOUT: Duration = Duration::from_secs(15);
 /// A forced promotion stops waiting for the primary after this time without progress.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(5);
