@@ -3,6 +3,7 @@
 // and older ones from the members' averages.
 
 import { request } from "./api.js";
+// `clusterTime` is the Unix time in milliseconds by the cluster's clock, not the browser's.
 import { clusterTime } from "./clock.js";
 import {
   duration as formatMicroseconds,

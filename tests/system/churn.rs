@@ -53,9 +53,11 @@ impl TestCluster {
     async fn bootstrap() -> TestCluster {
         let flags = [
             "--leave-on-terminate",
+            // The leader replaces or removes a member that has been unreachable for this long.
             "--reap-after=8s",
             "--snapshot-count=200",
         ];
+        // With `joining`, the first nodes that start bootstrap the cluster, and later ones join it.
         let mut cluster = Launcher::new(MACHINE_COUNT)
             .joining(INITIAL_MEMBER_COUNT)
             .flags(flags)

@@ -107,6 +107,7 @@ async fn run_script(
         )
     };
 
+    // The mark keeps commands such as `put` from consuming the rest of the script as their input.
     let mut lines = SharedStdin::mark_as_repl_script();
     let mut exit = Exit::Ok;
     while let Some(line) = tokio::task::block_in_place(|| lines.next_line()).map_err(|error| {
@@ -204,6 +205,7 @@ impl CommandInterpreter {
                 ParsedLine::Invalid("bench kube does not run at the prompt".to_owned())
             }
             Ok(cli) => ParsedLine::Command(Box::new(cli)),
+            // This replaces clap's suggestions, so that a typo never leads to a dangerous one.
             Err(error) => ParsedLine::Usage(with_safe_suggestions(error, &self.parser, &arguments)),
         }
     }
@@ -254,6 +256,7 @@ fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
 async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit {
     // A command reuses the password that the prompt was started with, unless it names another user
     // or password.
+    // `released` has the global flags whose struct is part of the published Rust API.
     let command_flags: &mut GlobalArgs = &mut cli.global.released;
     if command_flags.password.is_none() && command_flags.user == global.user {
         command_flags.password.clone_from(&global.password);

@@ -36,6 +36,7 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
         return Err(ProxyError::BadTarget);
     }
 
+    // A path is ambiguous if backends could interpret it as belonging to different routes.
     let path = request_path::normalize(uri.path(), |path| routes.find(path).map(RouteIdentity));
     let path = path.map_err(|AmbiguousPath| ProxyError::AmbiguousPath)?;
 

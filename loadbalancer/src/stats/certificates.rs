@@ -66,6 +66,7 @@ impl Certificates {
             .iter()
             .map(server_certificate_status)
             .collect();
+        // Here the client is the balancer itself, which connects to the backends.
         statuses.extend(self.backend.iter().map(client_certificate_status));
 
         // The listeners share --cert-file, but one keeps its old certificate if its reload fails.

@@ -159,6 +159,7 @@ async fn a_refused_write_is_sent_again_with_its_remaining_time() {
         matches!(timeouts[..], [first, second, third] if first > second && second > third),
         "{timeouts:?}"
     );
+    // This header tells the node that the balancer will repeat a call that the node refuses.
     assert!(
         puts.iter()
             .all(|put| put.contains_key("quorate-balancer-retry"))
@@ -207,6 +208,8 @@ async fn other_errors_of_a_node_reach_the_client() {
 #[tokio::test]
 async fn the_go_client_is_told_to_repeat_an_interrupted_call_only_if_that_is_safe() {
     let fixture = Fixture::start(test_config()).await;
+    // This server closes each connection after it has received a request, so the outcome is
+    // unknown.
     let (addr, _) = start_closing_server().await;
     fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;

@@ -61,6 +61,7 @@ def _build_with_shell_function(*function_and_arguments: str) -> Path:
 
 def _program_from_script(script: str, *arguments: str) -> Path:
     """Runs a script that prints the path of a program, and its own progress and errors."""
+    # Unlike `output_of`, this does not capture standard error.
     name = stdout_of([ROOT / script, *arguments])
     path = shutil.which(name)
     if not path:

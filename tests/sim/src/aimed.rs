@@ -163,6 +163,7 @@ fn substitute_aimed_faults(mut plan: Plan) -> Plan {
 /// Followers lose contact with the leader, one at a time. The others still hear it, and each outage
 /// is too short to justify a leader transfer, so the leader must not change.
 fn schedule_follower_outages(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
+    // This makes the run fail if the term changes.
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;
 
@@ -234,6 +235,7 @@ fn schedule_rollback(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault
         by_ms: random.in_range(8000..12_000),
         // The downtime is long enough for the others to elect a new leader.
         for_ms: plan.cluster.election_ms * 3,
+        // Whether the node cannot reach the others while it starts.
         is_cut_off: random.chance_percent(30),
     };
     let mut faults = vec![ScheduledFault { at_ms, fault }];

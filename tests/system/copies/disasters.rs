@@ -524,11 +524,12 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     let current_revision = 0;
     assert_eq!(west.keys_at(current_revision).await, expected_keys);
     // The forced promotion replaces the emptied primary, which must not remain a second primary.
+    // `diverged` is the state of a cluster that was replaced by force.
     let min_revision = 0;
     east.wait_for_standby_state("diverged", min_revision).await;
 }
 
-/// The short form of `scripts/chaos/failover`.
+/// The short form of `scripts/chaos/failover`. A switchover is a planned promotion of the standby.
 #[test]
 fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied() {
     let need = quorate_needs::Need {

@@ -140,6 +140,7 @@ fn applicable_corruptions(
     if node_state != NodeState::Running {
         corruptions.push(Corruption::Missing);
         if !is_marker {
+            // `Older` replaces the file with its copy from after the first few writes.
             corruptions.extend([Corruption::Empty, Corruption::Older]);
         }
     }
@@ -190,6 +191,7 @@ pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> Ca
             &older_state.images[index],
             &sweep_cluster.ledger,
         ) {
+            // The member has no file to which this corruption applies, so nothing is tested.
             return Ok(Outcome::NotReached);
         }
     }

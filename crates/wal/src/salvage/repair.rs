@@ -133,6 +133,8 @@ impl SalvagedLog {
             return Err(RewriteError::UnknownEnd);
         }
 
+        // The entries in `gaps` cannot be read, and a lost truncation may have removed those in
+        // `uncertain`.
         let unreliable = self.gaps.iter().chain(&self.uncertain);
         let mut unreliable_end = unreliable.map(|range| range.end).max();
         if log.trailing_lost_records == 1 {

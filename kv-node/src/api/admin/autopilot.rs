@@ -39,6 +39,7 @@ async fn report_response(api: &Api) -> Response {
     let report = api.node().membership().ask_for_report(deadline).await;
 
     match report {
+        // Clients see a member's `is_stalled` flag as a value of its health.
         Ok(report) => Json(report.mark_stalled_members()).into_response(),
         Err(ReportError::NoLeader) => {
             Problem::from(ApiError::from(ChangeError::NoLeader)).into_response()

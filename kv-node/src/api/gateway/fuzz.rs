@@ -39,6 +39,7 @@ fn check_message(method: &MethodDescriptor, text: &[u8]) {
             return;
         }
     };
+    // Asserts that the encoded message can be decoded as the request type of this name.
     check_named_message(method.input().full_name(), &message.encode_to_vec());
 
     let mut text = Vec::new();

@@ -1,8 +1,8 @@
 //! Decides whether a token is valid, with the help of the other members if necessary.
 //!
-//! A node cannot judge two kinds of token alone. An `Idle` one has expired, unless a request to
-//! another member has extended its lifetime. A `TooNew` one was issued after a change of the users
-//! that this node has not applied yet.
+//! A node cannot judge two kinds of token alone. A `LocallyExpired` one has expired, unless a
+//! request to another member has extended its lifetime. A `TooNew` one was issued after a change of
+//! the users that this node has not applied yet.
 
 use kv_core::{AuthError, Caller};
 

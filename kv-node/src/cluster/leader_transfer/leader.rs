@@ -123,6 +123,8 @@ impl LeaderTransfer {
             self.0
                 .health
                 .send_modify(|health| health.in_cooldown = true);
+            // Unlike an ordinary transfer, this works even if the successor never receives this
+            // leader's last entries.
             transfer::force_transfer(&self.0.raft, &self.0.network, successor).await;
         }
     }
@@ -160,6 +162,8 @@ impl LeaderTransfer {
                         let checking = self.check_connectivity(voters.to_vec(), request);
                         running_check.set(checking.map(move |connectivity| (connectivity, check)).fuse());
                     }
+                    // Publish the voters that could take over now, and whether a recent fault may
+                    // still cause a transfer, which delays the expiry of leases.
                     *self.0.ready_voters.lock() = watchdog.ready_voters();
                     self.0.expects_transfer.store(watchdog.expects_transfer(), Ordering::Relaxed);
                     latest_check.take_if(|(_, _, ended_at)| ended_at.elapsed() > tick * limits::FAULT_CONFIRMATION_TICKS);

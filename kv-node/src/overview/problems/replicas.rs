@@ -19,6 +19,7 @@ pub(super) fn advise_scaling_up(input: &DiagnosisInput<'_>, findings: &mut [Find
     let are_replicas = input
         .reporters()
         .any(|member| member.evidence.shares_data_dir);
+    // A `silent` member is one that does not respond.
     if !are_replicas || !members.iter().any(|member| member.health == "silent") {
         return;
     }

@@ -48,7 +48,7 @@ pub(super) struct RecoveredMember {
     pub(super) revision: i64,
 }
 
-/// Fills the data directory `target_dir` from a survivor.
+/// Fills the data directory `target_dir` from `best`, the survivor with the most up-to-date log.
 ///
 /// # Errors
 /// When a file operation fails.

@@ -56,6 +56,7 @@ fn choose_files_to_clean(
     // The garbage that the chosen files should free. With `u64::MAX`, all candidates are wanted.
     let mut bytes_to_free =
         garbage_bytes.saturating_sub(tolerated_garbage_bytes(live_bytes, options));
+    // `last_file` was the newest file when the defragmentation began.
     if let CleaningMode::Defragment { last_file } = mode {
         usages.retain(|usage| usage.number <= last_file && usage.garbage_bytes() > 0);
         bytes_to_free = u64::MAX;

@@ -101,6 +101,7 @@ impl ResponseSplitter {
         let mut count = 0;
         let mut bytes = 0;
         for revision_events in events.chunk_by(|a, b| a.at.main == b.at.main) {
+            // `decoded_bytes` estimates the memory that a client needs for an event.
             bytes += revision_events
                 .iter()
                 .map(|event| self.profile.decoded_bytes(event))

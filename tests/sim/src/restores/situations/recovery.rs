@@ -39,6 +39,8 @@ impl World {
         // The lost members either keep running behind a partition, or crash.
         let is_partition = self.chance_percent(50);
         self.net.cut(&links_between(survivor, &lost_hosts));
+        // `inject_destructive_faults` records which writes survive a fault, so that the nodes are
+        // blamed only for other losses.
         if !is_partition {
             self.inject_destructive_faults(|| {
                 lost_hosts.iter().for_each(|host| self.crash(*host))
@@ -87,6 +89,7 @@ impl World {
     pub(super) async fn start_practice_recovery(&self, original: Host, host: Host) -> CheckResult {
         let recovered = self.prepare_recovered_disks(original, host).await?;
         self.inject_destructive_faults(|| self.replace_disks(host, recovered))?;
+        // The machine starts under the name of the original member.
         self.configure_as_copy(host, original);
         self.start(host);
         self.wait_until_outsider_serves(host).await
