@@ -124,7 +124,7 @@ pub(super) fn read_value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The path with N in place of each number, as in a [`FaultPoint`](quorate_harness::Point). A
+/// The path with N in place of each number, as in a [`quorate_harness::FaultPoint`]. A
 /// number begins with a decimal digit, and may continue with hexadecimal ones.
 pub(super) fn file_kind(path: &Path) -> String {
     let mut kind = String::new();
