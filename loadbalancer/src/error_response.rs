@@ -33,9 +33,9 @@ pub(crate) enum ProxyError {
     Full,
     /// No service has the request's path: not executed.
     NoRoute,
-    /// There is no such file: not executed.
+    /// The folder of static files (`--web-files`) has no such file: not executed.
     NoFile,
-    /// The request would change a file: not executed.
+    /// The request would change a static file: not executed.
     FileMethodNotAllowed,
     /// The request's target or host is invalid: not executed.
     BadTarget,

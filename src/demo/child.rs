@@ -188,6 +188,7 @@ impl Supervisor {
         let log_offset = log.metadata()?.len();
 
         let program = Program {
+            // No wrapper command precedes the binary on the command line.
             prefix: Vec::new(),
             binary: self
                 .spec
@@ -214,7 +215,7 @@ impl Supervisor {
     }
 
     /// Watches a running child until it ends. Returns `None` if it must not be restarted: it was
-    /// stopped on request, or it is a command of `--run` that has succeeded.
+    /// stopped on request, or it is a user's command from `--run` that has succeeded.
     async fn monitor(
         &mut self,
         mut process: Running,

@@ -385,6 +385,7 @@ async fn inject_faults(
             &mut rng,
         );
         if !cluster.is_temporary() {
+            // A user's own nodes must not be removed, so such a fault uses an added node instead.
             let round = faults.len();
             fault = fault.adapt_to_user_cluster(view.nodes.len(), round);
         }

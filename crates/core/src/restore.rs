@@ -191,6 +191,7 @@ impl Restorer {
             index: self.index,
             revision,
             compacted,
+            // Prefix quotas are stored as the permissions of a reserved role.
             quotas: QuotaTable::from_auth(&auth),
             auth,
             leases: self.leases,

@@ -339,6 +339,7 @@ impl Store {
     /// # Errors
     /// [`ReadError::Refused`] for a revision that is compacted or in the future.
     pub fn range(&self, range: &Range) -> Result<RangeRead, ReadError> {
+        // `Caller::Node` has all permissions.
         self.range_by(&Caller::Node, range)
     }
 

@@ -1,6 +1,7 @@
 //! openraft's requests to peers, and their responses.
 //!
 //! A `WireForm` is one version of a type's encoding. `versions!` lists them by version number.
+//! `from_value` returns `None` if its version cannot represent the value.
 
 use bytes::Bytes;
 use openraft::raft::{

@@ -236,6 +236,7 @@ impl Overview {
     /// Adds who holds the leases and, if a finding needs it, which prefixes use the most space.
     /// Both are too expensive for the periodic diagnosis.
     async fn add_lease_holders_and_key_sizes(&self, results: &mut PollResults) {
+        // The attribution tells which prefixes and clients use the space and the leases.
         results.attribution.lease_holders = LeaseHolders::collect(&self.0.node);
         if !needs_key_sizes(&merge(results).findings, &results.attribution) {
             return;

@@ -1,4 +1,5 @@
-//! Members that speak different versions of the protocol, and `--compatible-with`.
+//! Members that speak different versions of the protocol, and `--compatible-with`, which limits a
+//! node to the formats and features of an older release.
 //!
 //! A standby is a cluster that replicates another one, its source.
 

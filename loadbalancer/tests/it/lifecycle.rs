@@ -1,6 +1,7 @@
 //! Startup and shutdown.
 //!
 //! `Balancer::shutdown` returns whether all requests have finished within the drain timeout.
+//! With `test_config`, the balancer finds its backends by resolving the names `nodes` and `apps`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,6 +199,7 @@ async fn the_store_stays_reachable_until_web_requests_have_finished() {
         })
         .await;
     assert!(fixture.balancer.shutdown().await);
+    // An echo backend responds with its name, a colon and the request body.
     assert_eq!(body.await.unwrap(), "stored:");
 }
 

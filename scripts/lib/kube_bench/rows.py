@@ -252,6 +252,7 @@ class RowGroup:
 
     node_count: int
     rows: dict[str, Callable[[PodCluster, Namespace], Figures]]
+    # Whether the rows fill the cluster with `args.many_pods` pods.
     has_many_pods: bool = False
 
 

@@ -277,6 +277,7 @@ fn exit_at_cpu_time_limit() {
 
 /// Runs a plan in this process.
 fn run_plan(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result<Outcome> {
+    // Some plans have clients whose writes are missing from the history.
     let has_unrecorded_writes = plan.has_unrecorded_writes();
     let mut history = Vec::new();
     let mut outcome = run_in_simulation(plan.seed, async |temp_dir| {

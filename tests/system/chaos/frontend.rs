@@ -92,6 +92,7 @@ fn killed_balancer_causes_downtime_but_no_web_app_restart() {
 #[test]
 fn balancer_fault_is_rejected_with_nodes_only() {
     let dir = tempfile::tempdir().unwrap();
+    // `--allow-ram` accepts a temporary directory that is on a file system in memory.
     let args = ["chaos", "kill-balancer", "--nodes-only", "--allow-ram"];
     let output = quorate().args(args).current_dir(dir.path()).run();
 

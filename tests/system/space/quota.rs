@@ -118,6 +118,7 @@ async fn quota_counts_memory_for_small_values_and_size_for_large_ones() {
 
 #[tokio::test]
 async fn an_older_store_gets_its_allowance_once() {
+    // The first node bootstraps the cluster alone, and the other two join it later.
     let initial_size = 1;
     let mut cluster = Launcher::new(3)
         .joining(initial_size)

@@ -46,6 +46,7 @@ pub(crate) fn check<'a>(
             Err(failure) => (None, Verdict::from(failure), Verdict::Ok),
         };
 
+    // Only KV operations that got a response are counted.
     let mut operation_count = 0;
     let mut past_read_count = 0;
     for record in history

@@ -184,6 +184,7 @@ fn run_step(step: &Step, store: &Store) {
 /// Asserts that loading from the saved index gives the same state as reading all blocks.
 fn assert_load_modes_agree(dir: &SimDir) {
     let copy = dir.fork();
+    // `load` fails if the applied index is below this one, so 0 skips that check.
     let durable_index = 0;
     let quick = load(&*engine(&copy), durable_index, LoadMode::Quick).unwrap();
     assert_eq!(

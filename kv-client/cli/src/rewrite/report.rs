@@ -76,6 +76,7 @@ impl JobReport {
         combined.kept += part.kept;
         combined.overwritten += part.overwritten;
         combined.bytes += part.bytes;
+        // Set if the undone revision is one part of a rewrite whose other parts are not undone.
         combined.leaves_other_parts |= part.leaves_other_parts;
 
         // Keys that were written again after the undone revision (`later`) come first, so that the

@@ -69,6 +69,7 @@ pub(super) async fn fetch(
     match opened {
         Some(encrypted) if encrypted.read_exact_at(&mut head, 0).is_ok() && is_encrypted(&head) => {
             let decrypted = scratch_file(temp_dir).map_err(ArchiveError::from)?;
+            // Identities are the private keys of the age encryption format.
             read_flags
                 .load_identities()?
                 .decrypt(rewind(encrypted)?, BufWriter::new(&decrypted))?;

@@ -49,6 +49,8 @@ async fn a_later_run_continues_with_the_pods_of_an_earlier_one() {
     ]);
     assert_eq!(Value::from_iter(first.iter().map(phase_counts)), expected);
 
+    // `--existing` makes `create` skip that many pods, and `--working-set` limits the number of
+    // different pods that are updated.
     let arguments = "create update compact compact list --pods 30 --existing 15 --working-set 3 --watchers 1 \
         --rate 1000 --duration 40ms --list-every 10ms";
     let later = run_phases(&etcd, arguments).await;

@@ -2,6 +2,7 @@
 //! `lock_queue`.
 //!
 //! A `Session` is one request's access to the node, with the permissions of its caller.
+//! `map_to_lock_service_error` drops the gRPC code of a refusal, as etcd's Lock service does.
 
 use bytes::Bytes;
 use kv_core::{Command, DeleteRange};

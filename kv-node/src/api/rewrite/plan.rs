@@ -2,7 +2,8 @@
 //!
 //! A *rewrite* is an undo, a revert or an import. It is one transaction, or several *parts* if it
 //! is large. A *guard* is a comparison that fails the transaction if a key has changed since it was
-//! planned. A *mark* records which rewrite wrote a revision.
+//! planned. A *mark* records which rewrite wrote a revision. An import that *prunes* also deletes
+//! the selected keys that its file lacks.
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::KeyWrites};

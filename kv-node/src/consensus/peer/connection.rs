@@ -79,6 +79,7 @@ impl Connection {
         member: &Member,
         heartbeats: Option<HeartbeatStream>,
     ) -> Connection {
+        // The size of the messages determines the ping timeout of the connection.
         let message_size = match heartbeats {
             Some(_) => MessageSize::Small,
             None => MessageSize::Any,

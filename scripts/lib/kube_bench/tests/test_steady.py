@@ -5,6 +5,7 @@ from kube_bench.steady import ACTIVE_FINDING_PATTERN, peaks_by_period
 
 class SteadyTest(unittest.TestCase):
     def test_each_sample_counts_in_one_period(self) -> None:
+        # The samples are split into four consecutive periods of about equal length.
         samples = [{"disk": value} for value in [1.0, 2, 9, 3, 4, 5, 6, 7, 8]]
         self.assertEqual([value for _, value in peaks_by_period(samples)], [2, 9, 5, 8])
 

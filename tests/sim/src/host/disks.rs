@@ -54,7 +54,7 @@ impl Disks {
     }
 
     /// The disks that `quorate recover` creates from these, given the hash of the backup that it
-    /// has written.
+    /// has written. The log and the store are empty, because the node starts from that backup.
     pub(crate) fn to_recovered(&self, backup_hash: String) -> Disks {
         let old_identity = self.identity.lock();
         let identity = old_identity.as_ref().map(|old_identity| {

@@ -41,6 +41,7 @@ impl World {
         self.sleep_random_ms(10_000..15_000).await;
 
         primary.kill();
+        // The promoted standby must still have all keys up to `standby_revision`.
         self.expect_forced_promotion(standby, standby_revision)
             .await
     }
