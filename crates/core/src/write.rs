@@ -257,7 +257,8 @@ impl<'a, V: Values> CommandWriter<'a, V> {
                     let plan = self
                         .state
                         .plan_with_current_revision(range, self.visible_revision())?;
-                    // Unlike `Plan::finish`, `execute_plan` can serve a keys-only read from the index.
+                    // Unlike `Plan::finish`, `execute_plan` can serve a keys-only read from the
+                    // index.
                     Response::Range(
                         self.state
                             .execute_plan(plan, &self.overlay())
