@@ -18,6 +18,7 @@ mod draft;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
+// Encodes blocks for snapshots without decompressing them.
 pub(crate) mod packed;
 mod recompress;
 #[cfg(test)]

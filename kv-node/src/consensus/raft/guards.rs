@@ -84,6 +84,7 @@ mod tests {
                 RaftStorage {
                     wal: wal.clone(),
                     store: store.clone(),
+                    // The log's term history. The network sends it to peers to detect forks.
                     history: network.history().clone(),
                 },
                 Hub::new(store.clone()),
