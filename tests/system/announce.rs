@@ -1,11 +1,11 @@
 //! `quorate announce` and `quorate services`, with real servers in Python.
 //!
 //! `announce` registers a server with the balancers through a leased key, and `services` lists the
-//! registered ones. The module `rig` has the shared fixture.
+//! registered ones. The module `fixture` has the shared setup.
 
+mod fixture;
 mod guide;
 mod losses;
 mod outages;
 mod process;
-mod rig;
 mod serving;

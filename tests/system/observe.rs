@@ -101,11 +101,11 @@ impl Prometheus {
     }
 
     /// Calls the HTTP API with one query parameter, and returns the field `data` of the response.
-    async fn get(&self, path: &str, parameter: (&str, &str)) -> Result<Value, String> {
+    async fn get(&self, path: &str, parameter: &str, value: &str) -> Result<Value, String> {
         let request = self
             .http
             .get(format!("{}/{path}", self.api_url))
-            .query(&[parameter]);
+            .query(&[(parameter, value)]);
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         let mut response: Value = response
             .json()
@@ -121,7 +121,7 @@ impl Prometheus {
     /// Waits until an expression has a value that is a number.
     async fn wait_for_data(&self, expression: &str) {
         eventually(expression, || async {
-            let data = self.get("query", ("query", expression)).await?;
+            let data = self.get("query", "query", expression).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
             // A sample is a pair of a timestamp and a value, which is encoded as a string.
             let has_number = series.any(|series| {
@@ -141,7 +141,7 @@ impl Prometheus {
     /// Returns the time of the last evaluation, and the pending or firing alerts in the form
     /// `NAME INSTANCE`. The instance is empty for an alert about the whole cluster.
     async fn alerts(&self) -> Result<(String, BTreeSet<String>), String> {
-        let data = self.get("rules", ("type", "alert")).await?;
+        let data = self.get("rules", "type", "alert").await?;
         let groups = data["groups"].as_array().ok_or("no groups")?;
 
         let mut alerts = BTreeSet::new();
@@ -246,7 +246,7 @@ async fn dashboard_expressions(prometheus: &Prometheus) -> Vec<String> {
             Some(all) => all.to_owned(),
             None => {
                 let values = prometheus
-                    .get(&format!("label/{label}/values"), ("match[]", selector))
+                    .get(&format!("label/{label}/values"), "match[]", selector)
                     .await;
                 let values: Vec<String> = serde_json::from_value(values.unwrap()).unwrap();
                 values.join("|")

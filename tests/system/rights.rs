@@ -73,8 +73,8 @@ async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
     Ok((usable_in_pool(node_pool)?, usable_in_pool(web_pool)?))
 }
 
-/// `expected` is the number of nodes, and that of web apps.
-async fn wait_for_usable_backends(process: &mut Process, stats: &str, expected: (u64, u64)) {
+async fn wait_for_usable_backends(process: &mut Process, stats: &str, nodes: u64, web_apps: u64) {
+    let expected = (nodes, web_apps);
     eventually(&format!("{} uses {expected:?}", process.name), || {
         // Panics if the process has exited.
         process.assert_no_unexpected_exit();
@@ -147,7 +147,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     );
     let stats = ports.address(ANONYMOUS_BALANCER + STATS_OFFSET);
     let (nodes, web_apps) = (1, 0);
-    wait_for_usable_backends(&mut anonymous, &stats, (nodes, web_apps)).await;
+    wait_for_usable_backends(&mut anonymous, &stats, nodes, web_apps).await;
     anonymous
         .wait_until_logged("specify --user, which needs no role")
         .await;
@@ -168,7 +168,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     );
     let stats = ports.address(AUTHENTICATED_BALANCER + STATS_OFFSET);
     let (nodes, web_apps) = (3, 0);
-    wait_for_usable_backends(&mut authenticated, &stats, (nodes, web_apps)).await;
+    wait_for_usable_backends(&mut authenticated, &stats, nodes, web_apps).await;
 
     let listen = ports.address(WEB_APP);
     let endpoint = format!("http://{}", ports.address(AUTHENTICATED_BALANCER));
@@ -197,7 +197,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     }
 
     let (nodes, web_apps) = (3, 1);
-    wait_for_usable_backends(&mut authenticated, &stats, (nodes, web_apps)).await;
+    wait_for_usable_backends(&mut authenticated, &stats, nodes, web_apps).await;
     let browser = Browser::new(format!(
         "http://{}",
         ports.address(AUTHENTICATED_BALANCER + HTTP_OFFSET)

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use chrono::{DateTime, Utc};
 use kv_process::child::{Program, Running, Signal};
-use quorate_harness::fixtures::{demo, difference, read_json_lines, unpack_for_each_build};
+use quorate_harness::fixtures::{demo, first_difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{DEADLINE, Wait, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -215,8 +215,8 @@ async fn library_opens_data_of_earlier_releases() {
         for line in &recordings {
             let path = line["get"].as_str().unwrap();
             let response = library.get(path).await;
-            // `difference` ignores fields that have been added since the recording.
-            assert_eq!(difference(&line["answer"], &response), None, "{path}");
+            // `first_difference` ignores fields that have been added since the recording.
+            assert_eq!(first_difference(&line["answer"], &response), None, "{path}");
         }
 
         check_overdue_loans(&library, &recordings).await;

@@ -158,19 +158,19 @@ impl From<StoreFault> for ApiError {
 
 /// Whether a failed request may have been executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Executed {
-    /// Certainly not: it can be retried.
-    No,
+pub enum ExecutionStatus {
+    /// The request has certainly had no effect, so it can be retried.
+    NotExecuted,
     /// The request may have been executed, or may still be: check before retrying.
     Unknown,
 }
 
-impl Executed {
+impl ExecutionStatus {
     /// The value of `outcome` in the REST API.
     pub fn as_str(self) -> &'static str {
         match self {
-            Executed::No => "not executed",
-            Executed::Unknown => "unknown",
+            ExecutionStatus::NotExecuted => "not executed",
+            ExecutionStatus::Unknown => "unknown",
         }
     }
 }
@@ -187,7 +187,7 @@ pub struct ErrorInfo {
     /// The text; etcd's if it has one.
     pub message: &'static str,
     /// Whether the request may have been executed.
-    pub executed: Executed,
+    pub executed: ExecutionStatus,
 }
 
 /// Describes an error after which the request was certainly not executed.
@@ -202,7 +202,7 @@ const fn not_executed(
         http,
         name,
         message,
-        executed: Executed::No,
+        executed: ExecutionStatus::NotExecuted,
     }
 }
 
@@ -215,7 +215,7 @@ const fn outcome_unknown(name: &'static str, message: &'static str) -> ErrorInfo
         http,
         name,
         message,
-        executed: Executed::Unknown,
+        executed: ExecutionStatus::Unknown,
     }
 }
 
@@ -360,7 +360,7 @@ impl ApiError {
             ),
             ApiError::UnexpectedResponse => UNEXPECTED_RESPONSE,
             ApiError::AfterWrite(error) => ErrorInfo {
-                executed: Executed::Unknown,
+                executed: ExecutionStatus::Unknown,
                 ..error.info()
             },
         }
@@ -619,7 +619,7 @@ const UNEXPECTED_RESPONSE: ErrorInfo = ErrorInfo {
     http: StatusCode::INTERNAL_SERVER_ERROR,
     name: "wrong_answer",
     message: "quorate: the response does not match the request: do all nodes run the same release?",
-    executed: Executed::Unknown,
+    executed: ExecutionStatus::Unknown,
 };
 const NO_LEADER: ErrorInfo = not_executed(
     Code::Unavailable,
@@ -650,8 +650,8 @@ impl ErrorInfo {
     /// Adds the error's name and the outcome to the metadata of a gRPC error.
     fn add_metadata(&self, metadata: &mut HeaderMap) {
         let outcome = match self.executed {
-            Executed::No => NOT_EXECUTED,
-            Executed::Unknown => UNKNOWN_OUTCOME,
+            ExecutionStatus::NotExecuted => NOT_EXECUTED,
+            ExecutionStatus::Unknown => UNKNOWN_OUTCOME,
         };
         metadata.insert(ERROR_HEADER, HeaderValue::from_static(self.name));
         metadata.insert(OUTCOME_HEADER, HeaderValue::from_static(outcome));
@@ -843,7 +843,7 @@ mod tests {
                     )
             );
             assert_eq!(
-                info.executed == Executed::Unknown,
+                info.executed == ExecutionStatus::Unknown,
                 may_have_been_executed,
                 "{error:?}"
             );

@@ -11,7 +11,7 @@ use super::error::ConfigError;
 
 /// What happens if a flag has a value that is not in [`EtcdFlag::supported_values`].
 #[derive(Clone, Copy, Debug)]
-enum Unsupported {
+enum ValuePolicy {
     /// The value is accepted. The text says why it has no effect.
     NoEffect(&'static str),
     /// The value is rejected. The text says why, or what to do instead.
@@ -26,14 +26,14 @@ struct EtcdFlag {
     is_switch: bool,
     /// Values that match what a node does anyway.
     supported_values: &'static [&'static str],
-    on_other_value: Unsupported,
+    on_other_value: ValuePolicy,
 }
 
 /// A flag that takes a value.
 const fn flag(
     name: &'static str,
     supported_values: &'static [&'static str],
-    on_other_value: Unsupported,
+    on_other_value: ValuePolicy,
 ) -> EtcdFlag {
     EtcdFlag {
         name,
@@ -47,7 +47,7 @@ const fn flag(
 const fn switch(
     name: &'static str,
     supported_values: &'static [&'static str],
-    on_other_value: Unsupported,
+    on_other_value: ValuePolicy,
 ) -> EtcdFlag {
     EtcdFlag {
         name,
@@ -64,52 +64,52 @@ const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
 
 // Values for `EtcdFlag::on_other_value`.
-const IGNORED_STORAGE_OPTION: Unsupported = Unsupported::NoEffect("the store has no such setting");
-const IGNORED_KEEPALIVE: Unsupported =
-    Unsupported::NoEffect("idle connections are probed after 30 s");
-const REFUSED_DISCOVERY: Unsupported =
-    Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
-const REFUSED_V2_API: Unsupported = Unsupported::Refused("there is no v2 API");
-const IGNORED_V2_API: Unsupported =
-    Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
-const IGNORED_V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
-const IGNORED_TRACING: Unsupported = Unsupported::NoEffect(
+const IGNORED_STORAGE_OPTION: ValuePolicy = ValuePolicy::NoEffect("the store has no such setting");
+const IGNORED_KEEPALIVE: ValuePolicy =
+    ValuePolicy::NoEffect("idle connections are probed after 30 s");
+const REFUSED_DISCOVERY: ValuePolicy =
+    ValuePolicy::Refused("use --join NAME and --bootstrap-expect N instead");
+const REFUSED_V2_API: ValuePolicy = ValuePolicy::Refused("there is no v2 API");
+const IGNORED_V2_API: ValuePolicy =
+    ValuePolicy::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
+const IGNORED_V2_PROXY: ValuePolicy = ValuePolicy::NoEffect("there is no v2 proxy");
+const IGNORED_TRACING: ValuePolicy = ValuePolicy::NoEffect(
     "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector",
 );
-const IGNORED_DURATION_WARNING: Unsupported = Unsupported::NoEffect("/metrics shows durations");
-const IGNORED_HASH_CHECK: Unsupported =
-    Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
-const IGNORED_PEER_TIMEOUT: Unsupported =
-    Unsupported::NoEffect("members notice broken connections by their heartbeats");
-const IGNORED_CLIENT_CERT: Unsupported =
-    Unsupported::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
-const IGNORED_LEASE_CHECKPOINT: Unsupported = Unsupported::NoEffect(
+const IGNORED_DURATION_WARNING: ValuePolicy = ValuePolicy::NoEffect("/metrics shows durations");
+const IGNORED_HASH_CHECK: ValuePolicy =
+    ValuePolicy::NoEffect("--corrupt-check-time compares the data of all members");
+const IGNORED_PEER_TIMEOUT: ValuePolicy =
+    ValuePolicy::NoEffect("members notice broken connections by their heartbeats");
+const IGNORED_CLIENT_CERT: ValuePolicy =
+    ValuePolicy::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
+const IGNORED_LEASE_CHECKPOINT: ValuePolicy = ValuePolicy::NoEffect(
     "a new leader restarts all leases with their full TTL, so a lease does not expire while leaders change more often than that",
 );
-const IGNORED_SAN_VERIFICATION: Unsupported = Unsupported::NoEffect(
+const IGNORED_SAN_VERIFICATION: ValuePolicy = ValuePolicy::NoEffect(
     "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
 );
-const IGNORED_DISCOVERY_OPTION: Unsupported =
-    Unsupported::NoEffect("there is no discovery service");
-const IGNORED_CATCHUP_ENTRIES: Unsupported =
-    Unsupported::NoEffect("the log keeps what a slow member needs, if there is space");
+const IGNORED_DISCOVERY_OPTION: ValuePolicy =
+    ValuePolicy::NoEffect("there is no discovery service");
+const IGNORED_CATCHUP_ENTRIES: ValuePolicy =
+    ValuePolicy::NoEffect("the log keeps what a slow member needs, if there is space");
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
 const FLAGS: &[EtcdFlag] = &[
     switch(
         "initial-election-tick-advance",
         ON,
-        Unsupported::NoEffect("elections always start as soon as possible"),
+        ValuePolicy::NoEffect("elections always start as soon as possible"),
     ),
     flag(
         "max-snapshots",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("snapshots are not files"),
+        ValuePolicy::NoEffect("snapshots are not files"),
     ),
     flag(
         "max-wals",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect(
+        ValuePolicy::NoEffect(
             "the log is limited by --snapshot-count and by the size of the store",
         ),
     ),
@@ -146,12 +146,12 @@ const FLAGS: &[EtcdFlag] = &[
     switch(
         "socket-reuse-port",
         OFF,
-        Unsupported::NoEffect("a node does not start while another process listens on its port"),
+        ValuePolicy::NoEffect("a node does not start while another process listens on its port"),
     ),
     switch(
         "socket-reuse-address",
         ON,
-        Unsupported::NoEffect("this is always enabled"),
+        ValuePolicy::NoEffect("this is always enabled"),
     ),
     flag("discovery", EMPTY, REFUSED_DISCOVERY),
     flag("discovery-fallback", &["proxy", "exit"], REFUSED_DISCOVERY),
@@ -159,26 +159,26 @@ const FLAGS: &[EtcdFlag] = &[
     switch(
         "strict-reconfig-check",
         ON,
-        Unsupported::NoEffect(
+        ValuePolicy::NoEffect(
             "changes that would break the quorum are still rejected: start each new member before adding the next, and remove dead members first",
         ),
     ),
     switch(
         "pre-vote",
         ON,
-        Unsupported::NoEffect("elections always begin with a pre-vote"),
+        ValuePolicy::NoEffect("elections always begin with a pre-vote"),
     ),
     // Many set-ups enable it without using it.
     switch("enable-v2", OFF, IGNORED_V2_API),
     flag(
         "v2-deprecation",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("there is no v2 store"),
+        ValuePolicy::NoEffect("there is no v2 store"),
     ),
     switch(
         "enable-pprof",
         OFF,
-        Unsupported::NoEffect("there is no profiling endpoint"),
+        ValuePolicy::NoEffect("there is no profiling endpoint"),
     ),
     switch(
         "experimental-enable-distributed-tracing",
@@ -318,29 +318,29 @@ const FLAGS: &[EtcdFlag] = &[
     flag(
         "feature-gates",
         EMPTY,
-        Unsupported::NoEffect(
+        ValuePolicy::NoEffect(
             "use --initial-corrupt-check and --corrupt-check-time for checks of the data; there are no lease checkpoints, so a new leader restarts all leases with their full TTL",
         ),
     ),
     flag(
         "max-concurrent-streams",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("clients share the available streams"),
+        ValuePolicy::NoEffect("clients share the available streams"),
     ),
     flag(
         "downgrade-check-time",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("the Downgrade call is always rejected"),
+        ValuePolicy::NoEffect("the Downgrade call is always rejected"),
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("disk space is freed while the node runs"),
+        ValuePolicy::NoEffect("disk space is freed while the node runs"),
     ),
     flag(
         "experimental-wait-cluster-ready-timeout",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("calls are rejected until the node is ready"),
+        ValuePolicy::NoEffect("calls are rejected until the node is ready"),
     ),
     switch(
         "experimental-enable-lease-checkpoint-persist",
@@ -350,7 +350,7 @@ const FLAGS: &[EtcdFlag] = &[
     switch(
         "experimental-stop-grpc-service-on-defrag",
         OFF,
-        Unsupported::NoEffect("a defragmentation does not block other requests"),
+        ValuePolicy::NoEffect("a defragmentation does not block other requests"),
     ),
     switch(
         "peer-skip-client-san-verification",
@@ -360,19 +360,19 @@ const FLAGS: &[EtcdFlag] = &[
     flag(
         "experimental-downgrade-check-time",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("the Downgrade call is always rejected"),
+        ValuePolicy::NoEffect("the Downgrade call is always rejected"),
     ),
     switch(
         "enable-grpc-gateway",
         ON,
-        Unsupported::NoEffect(
+        ValuePolicy::NoEffect(
             "clients can still use the JSON gateway, with the same authentication as gRPC",
         ),
     ),
     switch(
         "disable-log-sampling",
         OFF,
-        Unsupported::NoEffect("a warning that repeats more than 20 times a minute is only counted"),
+        ValuePolicy::NoEffect("a warning that repeats more than 20 times a minute is only counted"),
     ),
     flag(
         "raft-read-timeout",
@@ -427,17 +427,17 @@ const FLAGS: &[EtcdFlag] = &[
     flag(
         "experimental-bootstrap-defrag-threshold-megabytes",
         NO_SUPPORTED_VALUES,
-        Unsupported::NoEffect("disk space is freed while the node runs"),
+        ValuePolicy::NoEffect("disk space is freed while the node runs"),
     ),
     switch(
         "force-new-cluster",
         OFF,
-        Unsupported::Refused("stop the node and run: quorate recover"),
+        ValuePolicy::Refused("stop the node and run: quorate recover"),
     ),
     switch(
         "unsafe-no-fsync",
         OFF,
-        Unsupported::NoEffect("writes are always synced to disk before they are acknowledged"),
+        ValuePolicy::NoEffect("writes are always synced to disk before they are acknowledged"),
     ),
 ];
 
@@ -445,7 +445,7 @@ const FLAGS: &[EtcdFlag] = &[
 pub(super) fn is_ignored(name: &str) -> bool {
     FLAGS
         .iter()
-        .any(|flag| flag.name == name && matches!(flag.on_other_value, Unsupported::NoEffect(_)))
+        .any(|flag| flag.name == name && matches!(flag.on_other_value, ValuePolicy::NoEffect(_)))
 }
 
 /// The etcd flags that were given, with their values.
@@ -468,10 +468,10 @@ impl EtcdFlags {
 
             match flag.on_other_value {
                 // Omit the value, which can be a password.
-                Unsupported::NoEffect(why) => {
+                ValuePolicy::NoEffect(why) => {
                     warnings.push(format!("--{name} has no effect: {why}"))
                 }
-                Unsupported::Refused(why) => {
+                ValuePolicy::Refused(why) => {
                     // A discovery token or URL is enough to join the cluster, so do not print it.
                     let is_secret = name.starts_with("discovery");
                     let value = if is_secret { "…" } else { value }.to_owned();

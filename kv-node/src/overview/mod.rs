@@ -172,6 +172,7 @@ async fn handle_state(
 }
 
 /// `recipient` is the cluster ID and the member ID that the caller expects at this address.
+/// It is a tuple because members send it as a JSON array.
 async fn handle_load(overview: Overview, recipient: (u64, u64)) -> Result<RequestRates, Status> {
     let identity = overview.0.node.identity();
     if recipient != (identity.cluster_id, identity.member_id) {

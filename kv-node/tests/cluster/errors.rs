@@ -146,12 +146,13 @@ async fn write_forwarded_with_stale_credentials_is_rejected() {
     // Once the follower has applied the password change, it rejects the token itself.
     cluster.network.heal();
     let invalid_token = "etcdserver: invalid auth token";
-    retry_until_error(&alice, (Code::Unauthenticated, invalid_token.to_owned())).await;
+    retry_until_error(&alice, Code::Unauthenticated, invalid_token).await;
     cluster.stop().await;
 }
 
 /// Repeats a failing write until it fails with the expected error.
-async fn retry_until_error(client: &Client, expected: (Code, String)) {
+async fn retry_until_error(client: &Client, code: Code, message: &str) {
+    let expected = (code, message.to_owned());
     let deadline = Instant::now() + TEST_TIMEOUT;
     while grpc_error(put(client.clone()).await) != expected {
         assert!(Instant::now() < deadline, "never {expected:?}");

@@ -14,7 +14,7 @@ from refdocs.rust import BODY_START, Source, UnexpectedSource
 
 # The identifier of an error, as a string literal in snake case.
 ERROR_NAME = r'"[a-z]+(?:_[a-z]+)*"'
-OUTCOMES = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}
+OUTCOMES = {"ExecutionStatus::NotExecuted": "not executed", "ExecutionStatus::Unknown": "unknown"}
 # The arguments of an error's placeholder, and the cells that it stands for.
 Entry = tuple[str, list[str]]
 

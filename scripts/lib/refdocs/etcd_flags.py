@@ -23,10 +23,10 @@ def table(treatment: str) -> str:
         # Each flag has its name, the values that a node supports, and the treatment of all others.
         name, supported, on_other_value = rust.list_items(flag)
         on_other_value = resolve(on_other_value)
-        if not on_other_value.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
+        if not on_other_value.startswith(("ValuePolicy::NoEffect(", "ValuePolicy::Refused(")):
             raise rust.UnexpectedSource(f"{source.path}: unknown treatment of {name}")
 
-        if on_other_value.startswith(f"Unsupported::{treatment}("):
+        if on_other_value.startswith(f"ValuePolicy::{treatment}("):
             values = [
                 source.evaluate_string(value) for value in rust.list_items(resolve(supported))
             ]

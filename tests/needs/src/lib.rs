@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "needs Docker, and with CI=true no test is skipped: install it")]
-    fn nothing_is_skipped_in_ci() {
+    fn missing_requirement_fails_a_test_in_ci() {
         DOCKER.report("one", &SkipReporting::Ci);
     }
 

@@ -591,12 +591,7 @@ impl Net {
     }
 
     /// A body as it arrives at the other end.
-    fn transfer_body(
-        self: Arc<Net>,
-        connection: Arc<Connection>,
-        link: (Host, Host),
-        body: Body,
-    ) -> Body {
+    fn transfer_body(self: Arc<Net>, connection: Arc<Connection>, link: Link, body: Body) -> Body {
         let transfer = BodyTransfer {
             net: self,
             connection,
@@ -710,7 +705,7 @@ impl Route {
 struct BodyTransfer {
     net: Arc<Net>,
     connection: Arc<Connection>,
-    link: (Host, Host),
+    link: Link,
     /// The sender's body. `None` once it has ended, or the connection has broken.
     body: Option<Body>,
     /// The frames in transit, each with the time at which it is due.

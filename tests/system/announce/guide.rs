@@ -7,7 +7,7 @@ use kv_process::child::Signal;
 use quorate_harness::reserve_ports;
 use serde_json::json;
 
-use super::rig::{AnnounceFixture, url, wait_for_all_instances};
+use super::fixture::{AnnounceFixture, url, wait_for_all_instances};
 
 const NODE_COUNT: usize = 1;
 const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");

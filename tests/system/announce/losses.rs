@@ -9,7 +9,7 @@ use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use quorate_harness::{DEADLINE, eventually, reserve_ports};
 
-use super::rig::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
+use super::fixture::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
 
 const NODE_COUNT: usize = 1;
 

@@ -15,7 +15,7 @@ use quorate_harness::{
 };
 use serde_json::json;
 
-use super::rig::{get, url};
+use super::fixture::{get, url};
 use crate::routes::start_named_service;
 
 /// A TTL that outlasts every test.

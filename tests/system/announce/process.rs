@@ -11,7 +11,9 @@ use std::time::Duration;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, eventually};
 
-use super::rig::{AnnounceFixture, get, is_listening, wait_for_all_instances, wait_for_exit_code};
+use super::fixture::{
+    AnnounceFixture, get, is_listening, wait_for_all_instances, wait_for_exit_code,
+};
 
 const NODE_COUNT: usize = 1;
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_harness::{DEADLINE, Process, eventually};
 use tokio::task::JoinSet;
 
-use super::rig::{AnnounceFixture, url, wait_for_all_instances, wait_for_exit_code};
+use super::fixture::{AnnounceFixture, url, wait_for_all_instances, wait_for_exit_code};
 
 /// Each `quorate announce` writes the ID of the process group of its command to a file that is
 /// named after the port.

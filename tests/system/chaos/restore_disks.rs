@@ -3,7 +3,7 @@
 use super::assert_chaos_passes;
 
 #[test]
-fn nothing_is_lost_when_a_majority_returns_with_older_disks() {
+fn writes_survive_when_a_majority_returns_with_older_disks() {
     let dir = tempfile::tempdir().unwrap();
     let expected_fault_count = 1;
     let run = assert_chaos_passes(

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::fixture::{SweepCluster, error_text};
 use super::harm::{
     Corruption, FILE_END_PERMILLE, FILE_MIDDLE_PERMILLE, FILE_START_PERMILLE, damaged_keys,
     stored_keys,
@@ -14,7 +15,6 @@ use super::harm::{
 use super::image::{file_kind, read_value_files};
 use super::ledger::{Item, read_keys, read_leases_and_users};
 use super::prepared::{BaseState, SweepFixture};
-use super::rig::{SweepCluster, error_text};
 use super::{CaseResult, Outcome, salvage, seeded_random};
 
 pub(super) const VALUE_FILE: &str = "store/generation-N/values/N.values";

@@ -2,14 +2,15 @@
 //! tests/README.md has the method.
 //!
 //! `operations` makes each file operation of a node's activity (`phase`) fail, and `damage` applies
-//! each kind of corruption (`harm`) to each kind of file. Both run on a test cluster (`rig`) that
-//! starts from copies of prepared directories (`image`), and compare its responses with the
+//! each kind of corruption (`harm`) to each kind of file. Both run on a test cluster (`fixture`)
+//! that starts from copies of prepared directories (`image`), and compare its responses with the
 //! expected state (`ledger`). `short` runs a few fixed cases and `long` runs all. `summary` decides
 //! whether enough of them were conclusive.
 //!
 //! `salvage` covers the command that makes a backup from the readable parts of a damaged directory.
 
 mod damage;
+mod fixture;
 mod harm;
 mod image;
 mod ledger;
@@ -17,7 +18,6 @@ mod long;
 mod operations;
 mod phase;
 mod prepared;
-mod rig;
 mod salvage;
 mod short;
 mod summary;

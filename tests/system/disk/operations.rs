@@ -10,9 +10,9 @@ use std::time::Duration;
 use quorate_harness::{Fault, FaultPoint, FaultyDisk};
 use tokio::time::{sleep, timeout};
 
+use super::fixture::SweepCluster;
 use super::phase::Phase;
 use super::prepared::SweepFixture;
-use super::rig::SweepCluster;
 use super::{CaseResult, Outcome};
 
 /// How long after the end of a phase a file operation still counts as part of it. This covers the

@@ -7,12 +7,12 @@
 use kv_proto::etcdserverpb::CompactionRequest;
 
 use super::CaseResult;
+use super::fixture::{SweepCluster, error_text};
 use super::image::{list_recursively, read_value_files, remove_path};
 use super::ledger::find_value_prefixes;
 use super::prepared::{
     BaseState, LAGGING_NODE, SweepFixture, UP_TO_DATE_NODES, index_marker_key, write_padding,
 };
-use super::rig::{SweepCluster, error_text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {

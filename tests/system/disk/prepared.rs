@@ -13,9 +13,9 @@ use quorate_harness::put_request;
 use regex::Regex;
 
 use super::CaseResult;
+use super::fixture::{SweepCluster, error_text};
 use super::image::DirImage;
 use super::ledger::{Ledger, random_value};
-use super::rig::{SweepCluster, error_text};
 
 const FORMAT_3_FLAG: &str = "--compatible-with=0.1.1";
 /// The node that misses the writes of [`BaseState::Behind`], and the nodes that receive them.

@@ -10,9 +10,9 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 
+use super::fixture::{SweepCluster, binary_under_test, error_text, step_timeout};
 use super::image::{DirImage, remove_path};
 use super::ledger::{Item, read_all};
-use super::rig::{SweepCluster, binary_under_test, error_text, step_timeout};
 use super::{CaseResult, Outcome};
 
 const EXIT_COMPLETE: i32 = 0;

@@ -9,10 +9,10 @@
 use quorate_harness::{Fault, FaultPoint};
 
 use super::damage::{self, CorruptionCase, LOG_FILE, NodeState, VALUE_FILE};
+use super::fixture::step_timeout;
 use super::harm::{Corruption, FILE_MIDDLE_PERMILLE, FILE_START_PERMILLE};
 use super::phase::Phase;
 use super::prepared::SweepFixture;
-use super::rig::step_timeout;
 use super::{Outcome, operations};
 
 // Paths in a data directory, with `N` in place of each number.

@@ -5,7 +5,7 @@
 
 use quorate_harness::{DEADLINE, Launcher, eventually, put};
 
-use super::rig::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs};
+use super::fixture::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs};
 
 #[tokio::test]
 async fn one_member_is_restored_as_in_the_manual() {

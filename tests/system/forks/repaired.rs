@@ -8,7 +8,7 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher, eventually};
 
-use super::rig::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs, find_command};
+use super::fixture::{FORK_STATUS_PREFIX, ForkFixture, command_from_docs, find_command};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;

@@ -9,7 +9,7 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher};
 
-use super::rig::ForkFixture;
+use super::fixture::ForkFixture;
 
 const FENCED_MESSAGE: &str = "this member's cluster was replaced";
 

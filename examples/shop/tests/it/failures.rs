@@ -108,7 +108,7 @@ fn is_shipped(order: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_sold_or_charged_twice() {
+async fn orders_are_never_sold_or_charged_twice() {
     let shop = Shop::start().await;
     let customers = [
         shop.register_customer("program").await,

@@ -2,12 +2,12 @@
 //! describes the data.
 //!
 //! `unpack_for_each_build` yields a directory with the data of each earlier build, and
-//! `read_json_lines` reads the JSON lines with that build's responses. `difference` finds the first
-//! mismatch between two responses, and ignores additional fields.
+//! `read_json_lines` reads the JSON lines with that build's responses. `first_difference` finds the
+//! first mismatch between two responses, and ignores additional fields.
 
 use std::fs;
 
-use quorate_harness::fixtures::{demo, difference, read_json_lines, unpack_for_each_build};
+use quorate_harness::fixtures::{demo, first_difference, read_json_lines, unpack_for_each_build};
 use serde_json::{Value, json};
 
 use crate::shop::{ANONYMOUS, Customer, Shop, wait_until};
@@ -43,7 +43,11 @@ async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
         let path = recording["get"].as_str().unwrap();
         let (status, response) = shop.get(path, customer.as_ref()).await.unwrap();
         assert_eq!(status, 200, "{path}: {response}");
-        assert_eq!(difference(&recording["answer"], &response), None, "{path}");
+        assert_eq!(
+            first_difference(&recording["answer"], &response),
+            None,
+            "{path}"
+        );
     }
 }
 
@@ -103,7 +107,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
 
     let order = wait_until_shipped(shop, &customer, order_id).await;
     let lines = json!([{"product_id": "béret", "quantity": 1}, {"product_id": "silk-scarf", "quantity": 1}]);
-    assert_eq!(difference(&lines, &order["products"]), None);
+    assert_eq!(first_difference(&lines, &order["products"]), None);
     shop.poll_until("/products/béret", ANONYMOUS, |item| item["quantity"] == 4)
         .await;
 }

@@ -37,7 +37,7 @@ use tonic::Code;
 
 use crate::{
     api::{
-        errors::{ApiError, Executed},
+        errors::{ApiError, ExecutionStatus},
         request::{calls::Api, session::Session},
         web::{event_source::NO_BUFFERING_HEADERS, problem::Problem},
     },
@@ -379,7 +379,9 @@ impl HandlerState {
         // The future is boxed because it is large.
         let (put_result, forwarded_at) = track_forwarding(Box::pin(session.propose(put))).await;
         let put_result = match put_result {
-            Err(error) if error.info().executed == Executed::No => return Err(error),
+            Err(error) if error.info().executed == ExecutionStatus::NotExecuted => {
+                return Err(error);
+            }
             // After any other error, the key may have been written, so it must be deleted.
             put_result => put_result,
         };

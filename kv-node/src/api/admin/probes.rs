@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::{
     api::{
-        errors::{ApiError, Executed},
+        errors::{ApiError, ExecutionStatus},
         request::calls::{Api, Consistency},
         web::problem::Problem,
     },
@@ -116,7 +116,7 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
     let body = json!({
         "error": "no_such_path",
         "message": format!("there is nothing at {path}{hint}"),
-        "outcome": Executed::No.as_str(),
+        "outcome": ExecutionStatus::NotExecuted.as_str(),
         "paths": KNOWN_PATHS,
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

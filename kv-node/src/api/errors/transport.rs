@@ -4,7 +4,7 @@ use http::{HeaderMap, StatusCode as Http};
 use kv_proto::internals::ERROR_HEADER;
 use tonic::{Code, Status};
 
-use super::{ErrorInfo, Executed, not_executed, outcome_unknown};
+use super::{ErrorInfo, ExecutionStatus, not_executed, outcome_unknown};
 
 pub(crate) const REQUEST_TIMED_OUT: ErrorInfo = not_executed(
     Code::DeadlineExceeded,
@@ -23,7 +23,7 @@ pub(crate) const RESPONSE_TOO_LARGE: ErrorInfo = ErrorInfo {
     http: Http::INTERNAL_SERVER_ERROR,
     name: "response_too_large",
     message: "the response exceeds 4 GiB",
-    executed: Executed::Unknown,
+    executed: ExecutionStatus::Unknown,
 };
 pub(crate) const RESPONSE_NOT_SENT: ErrorInfo = outcome_unknown(
     "response_not_sent",
@@ -54,7 +54,7 @@ const TRANSPORT_FAILED: ErrorInfo = ErrorInfo {
     http: Http::INTERNAL_SERVER_ERROR,
     name: "transport_failed",
     message: "",
-    executed: Executed::Unknown,
+    executed: ExecutionStatus::Unknown,
 };
 
 /// Adds an error name and an outcome to headers or trailers that report an error without them. For

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
-        errors::{ApiError, Executed},
+        errors::{ApiError, ExecutionStatus},
         request::{
             accounting::AuditContext,
             calls::Api,
@@ -65,7 +65,7 @@ impl AuthService {
         let result = session.propose(Command::Auth(command)).await;
         match &result {
             Ok(_) => tracing::info!(by = %user, from = %source, "{description}"),
-            Err(error) if error.info().executed == Executed::Unknown => {
+            Err(error) if error.info().executed == ExecutionStatus::Unknown => {
                 tracing::warn!(by = %user, from = %source, %error, "outcome unknown: {description}");
             }
             Err(_) => {}

@@ -6,7 +6,7 @@ use kv_core::{
 };
 
 use crate::{
-    api::errors::{ApiError, Executed},
+    api::errors::{ApiError, ExecutionStatus},
     node::Node,
     security::auth::Source,
     telemetry::audit::{AuditKeys, AuditOperation, AuditRecord},
@@ -79,8 +79,8 @@ impl<'a> AuditContext<'a> {
             action,
             outcome: match error_info.as_ref().map(|info| info.executed) {
                 None => "ok",
-                Some(Executed::No) => "refused",
-                Some(Executed::Unknown) => "unknown",
+                Some(ExecutionStatus::NotExecuted) => "refused",
+                Some(ExecutionStatus::Unknown) => "unknown",
             },
             error: error_info.map(|info| info.name),
             ..AuditRecord::default()

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use serde_json::{Map, Value, json};
 
 use super::body::BodyError;
-use crate::api::errors::{ApiError, ErrorInfo, Executed};
+use crate::api::errors::{ApiError, ErrorInfo, ExecutionStatus};
 
 /// An error response.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(in crate::api) struct Problem {
     status: StatusCode,
     name: &'static str,
     message: String,
-    executed: Executed,
+    executed: ExecutionStatus,
     headers: Vec<(HeaderName, HeaderValue)>,
     extra_fields: Map<String, Value>,
 }
@@ -36,7 +36,7 @@ impl Problem {
             status,
             name,
             message: message.into(),
-            executed: Executed::No,
+            executed: ExecutionStatus::NotExecuted,
             headers: Vec::new(),
             extra_fields: Map::new(),
         }
@@ -65,7 +65,7 @@ impl Problem {
 
     /// Whether the request has certainly changed nothing.
     pub(in crate::api) fn is_not_executed(&self) -> bool {
-        matches!(self.executed, Executed::No)
+        matches!(self.executed, ExecutionStatus::NotExecuted)
     }
 
     /// Adds a header.

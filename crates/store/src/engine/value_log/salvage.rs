@@ -165,9 +165,8 @@ impl ReadOnlyLog {
         Ok(value.into())
     }
 
-    fn read_pair(&self, index_entry: (Bytes, Bytes)) -> Result<(Bytes, Bytes), EngineError> {
-        let (key, slot) = index_entry;
-        Ok((key, self.read_value(&slot)?))
+    fn read_pair(&self, key: Bytes, slot: &Bytes) -> Result<(Bytes, Bytes), EngineError> {
+        Ok((key, self.read_value(slot)?))
     }
 }
 
@@ -180,7 +179,10 @@ impl Engine for ReadOnlyLog {
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
-        let pairs = self.index.scan(range).map(|entry| self.read_pair(entry?));
+        let pairs = self.index.scan(range).map(|entry| {
+            let (key, slot) = entry?;
+            self.read_pair(key, &slot)
+        });
         // The scan ends after its first error.
         Box::new(pairs.scan(false, |has_failed, pair| {
             let has_failed_before = std::mem::replace(has_failed, pair.is_err());
@@ -203,7 +205,7 @@ impl Engine for ReadOnlyLog {
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         self.index
             .last(range)?
-            .map(|entry| self.read_pair(entry))
+            .map(|(key, slot)| self.read_pair(key, &slot))
             .transpose()
     }
 
