@@ -599,7 +599,7 @@ mod tests {
         let cancel_guard = CancellationToken::new().drop_guard();
         let (extent, log) = watch::channel(LogExtent::default());
         let confirmed = [7, 8, 9].map(|index| Some(LogId::new_term_index(1, index)));
-        let received = futures::stream::iter(confirmed.map(|log_id| Ok(Ok(log_id))));
+        let received = futures::stream::iter(confirmed.map(Ok).map(Ok));
         let mut responses = Box::pin(end_on_stall(
             received,
             AppendFlow::default(),
