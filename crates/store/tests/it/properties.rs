@@ -23,7 +23,7 @@ enum Step {
     Apply(Vec<Command>),
     Read(Range),
     /// Only on the store on disk: sweeping must not be visible.
-    SweepOneStep,
+    SweepOnce,
     SaveIndex,
     Sync,
     Reopen,
@@ -34,7 +34,7 @@ fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => prop::collection::vec(command(), 1..12).prop_map(Step::Apply),
         4 => range(0..40).prop_map(Step::Read),
-        2 => Just(Step::SweepOneStep),
+        2 => Just(Step::SweepOnce),
         2 => Just(Step::SaveIndex),
         1 => Just(Step::Sync),
         1 => Just(Step::Reopen),
@@ -112,7 +112,7 @@ proptest! {
                     prop_assert_eq!(outcomes, memory.apply(&entries, raft_state).expect("applies"));
                 }
                 Step::Read(range) => prop_assert_eq!(read_range(&disk, &range), read_range(&memory, &range)),
-                Step::SweepOneStep => drop(disk.sweep_step().expect("sweeps")),
+                Step::SweepOnce => drop(disk.sweep_step().expect("sweeps")),
                 Step::SaveIndex => drop(disk.save_index().expect("saves")),
                 Step::Sync => prop_assert_eq!(disk.sync().expect("syncs"), index),
                 Step::Reopen => {
