@@ -4,7 +4,6 @@
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_harness::put;
-use serde_json::json;
 
 use super::{ConsoleFixture, click, write_keys_in_folders};
 
