@@ -132,7 +132,7 @@ const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 /// Strips the spaces, line ends and quotes around a value, and a `#` comment after the quotes.
 /// Unlike a shell, `docker --env-file`, for example, leaves all of these in the value.
 #[must_use]
-pub fn trim_and_unquote(value: &str) -> &str {
+pub fn clean(value: &str) -> &str {
     // Byte order marks and zero-width spaces are invisible, too.
     let text =
         value.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'));
@@ -143,7 +143,7 @@ pub fn trim_and_unquote(value: &str) -> &str {
         {
             let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
             if after.is_empty() || is_comment {
-                return trim_and_unquote(inside);
+                return clean(inside);
             }
         }
     }
