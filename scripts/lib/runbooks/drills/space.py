@@ -67,7 +67,7 @@ def a_prefix_fills_its_quota(drill: Drill) -> None:
         cluster.nodes[0].must_put(f"app/{number}", 100)
 
     drill.wait_for_status_problem("prefix-quota")
-    drill.wait_for_output("quorate quota list", "app/")
+    drill.wait_for_output("quorate quota list", pattern="app/")
 
     drill.run_from_runbook(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "100"})
     drill.wait_until_healthy()
