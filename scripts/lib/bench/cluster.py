@@ -147,12 +147,27 @@ class MeasuredCluster(Cluster):
             result = running.result()
 
         operations = max(result["ops"], 1)
-        switches = sum(
-            count - switches_before.get(thread, 0) for thread, count in switches_after.items()
-        )
         return result | {
             "cpu_us": cpu_seconds_used * 1e6 / operations,
-            "switches": switches / operations,
+            "switches": _switches_between(switches_before, switches_after) / operations,
+        }
+
+    def measure_idle(self, seconds: str) -> LoadResult:
+        """Like `measure` without a load. Each second counts as one operation."""
+        time.sleep(WRITE_BACK_SECONDS)
+        cpu_before, switches_before = self.cpu_seconds(), self._context_switches()
+        duration = float(seconds)
+        time.sleep(duration)
+
+        cpu_seconds_used = self.cpu_seconds() - cpu_before
+        switches = _switches_between(switches_before, self._context_switches())
+        return {
+            "ops_per_s": 1,
+            "p50_ms": 0,
+            "p99_ms": 0,
+            "errors": 0,
+            "cpu_us": cpu_seconds_used * 1e6 / duration,
+            "switches": switches / duration,
         }
 
     def is_leader(self, node: Node) -> bool:
@@ -202,6 +217,10 @@ class MeasuredCluster(Cluster):
 
     def memory_mib(self) -> int:
         return self.memory_kib("VmRSS") // 1024
+
+
+def _switches_between(before: dict[str, int], after: dict[str, int]) -> int:
+    return sum(count - before.get(thread, 0) for thread, count in after.items())
 
 
 @contextmanager

@@ -47,7 +47,7 @@ def table(baseline_title: str, baseline: ClusterResults, candidate: ClusterResul
     after_fill = _format_memory(baseline.memory_after_fill_mib, candidate.memory_after_fill_mib)
     after_loads = _format_memory(baseline.memory_after_loads_mib, candidate.memory_after_loads_mib)
     memory = (
-        f"Memory of the largest node in MB: after 100,000 keys of 256 B {after_fill}, "
+        f"Memory of the largest node in MiB: after 100,000 keys of 256 B {after_fill}, "
         f"after all loads {after_loads}."
     )
 

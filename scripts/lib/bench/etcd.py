@@ -22,9 +22,12 @@ from .command_line import Parser, decimal_text, int_at_least, print_progress, ru
 from .comparison import PUT_AT_LEADER, ClusterResults, floor_summary, table
 from .floor import FloorBenchmark
 from .load import LoadResult, run_load
+from .usage import describe_machine
 
 PODS = 20_000
+TRAINING_PODS = 3000
 POD_UPDATES = "updates of pods under 3 watches, 128"
+IDLE = "idle, per second"
 LIGHT_LOAD = "20 writes/s with watches and leases"
 LARGE_VALUES = "first 1,200 writes of 64 kB, 16"
 # The number of leases that are kept alive.
@@ -34,7 +37,10 @@ QUOTA_PREFIXES = [f"quorate-bench/{number:016}" for number in range(1000)]
 # The arguments of `quorate bench` for each load. A number after a comma in the name is the number
 # of clients.
 LOADS = {
-    # First, so that it does not pay for the background work that heavier loads leave behind.
+    # The light loads come first, so that they do not pay for the background work that heavier ones
+    # leave behind.
+    IDLE: "",
+    "20 puts/s": "put --clients 1 --rate 20",
     LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
     LARGE_VALUES: "put --clients 16 --value-size 65536 --total 1200",
     # Unlike the next load, whose client talks to a follower, this one talks to the leader.
@@ -56,6 +62,25 @@ LOADS = {
     "events to 10 watchers, 32 writers": "watch --watchers 10 --writers 32",
     POD_UPDATES: f"kube update --pods {PODS}",
 }
+# The loads that collect the profile for profile-guided optimization. Their sizes and numbers of
+# clients differ from those above, so that a packaged build is not measured on its own training.
+TRAINING_LOADS = [
+    "put --clients 1 --value-size 90",
+    "put --clients 5 --value-size 700",
+    "put --clients 70 --value-size 1200",
+    "put --clients 4 --value-size 20000",
+    "create --clients 9 --value-size 500",
+    "update --clients 1 --value-size 1500",
+    "update --clients 24 --key-count 100 --value-size 40",
+    "lock --clients 3",
+    "lease --clients 12 --total 50",
+    "range --consistency l --clients 2",
+    "range --consistency l --clients 40",
+    "range --consistency s --clients 20",
+    "mixed --write-percent 30 --clients 48",
+    "watch --watchers 4 --writers 12",
+    f"kube update --pods {TRAINING_PODS}",
+]
 # Each cluster has an address of its own, so that both can run at once.
 BASELINE_HOST = "127.0.0.2"
 # The addresses of the additional clusters for a load that needs an empty store.
@@ -154,6 +179,7 @@ def _compare(args: Namespace) -> None:
         else:
             _measure_sequentially(baseline, candidate, args)
 
+    print(f"{describe_machine()}\n")
     print(table(baseline.title, baseline.results, candidate.results))
     if candidate.floor:
         print(floor_summary(candidate.floor_results, candidate.results))
@@ -166,7 +192,7 @@ def _compare(args: Namespace) -> None:
 def _collect_pgo_profile(args: Namespace) -> None:
     """Collects the profile for profile-guided optimization.
 
-    Runs the loads on an instrumented build, first in plain text and then with TLS and users.
+    Runs the training loads on an instrumented build, in plain text and with TLS and users.
     """
     quorate = binaries.quorate()
     plain = ClusterSetup("plain text", [str(quorate), "node"], quorate, HOST)
@@ -179,8 +205,13 @@ def _collect_pgo_profile(args: Namespace) -> None:
         for setup in (plain, secure):
             print_progress(f"training: {setup.title}")
             with _start_filled_cluster(setup) as cluster:
-                for load in args.loads:
-                    _measure_and_record(setup, cluster, load, args.seconds)
+                _create_pods(cluster, TRAINING_PODS)
+                for load in TRAINING_LOADS:
+                    print_progress(f"  {load}")
+                    cluster.measure(load, args.seconds)
+                    # A single client takes another path at the leader than at a follower.
+                    if "--clients 1 " in f"{load} ":
+                        cluster.measure(load, args.seconds, at_leader=True)
                 # A process that is killed writes no profile.
                 for node in cluster.nodes:
                     cluster.processes.cleanups.append(node.process.terminate)
@@ -315,6 +346,9 @@ def _console_command(node: Node) -> list[object]:
 def _run_and_measure_load(
     setup: ClusterSetup, cluster: MeasuredCluster, load: str, seconds: str
 ) -> LoadResult:
+    if load == IDLE:
+        return cluster.measure_idle(seconds)
+
     if load == LARGE_VALUES:
         with start_empty_cluster(
             setup.node_command,
@@ -331,9 +365,13 @@ def _run_and_measure_load(
             return cluster.measure(LOADS[load], seconds)
 
     if load == POD_UPDATES:
-        # Create the pods to update. Those that exist stay as they are.
-        run_load(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
+        _create_pods(cluster, PODS)
     return cluster.measure(LOADS[load], seconds, at_leader=load == PUT_AT_LEADER)
+
+
+def _create_pods(cluster: MeasuredCluster, count: int) -> None:
+    """Pods that exist stay as they are."""
+    run_load(cluster.command("bench", "kube", "create", "--pods", count, "--watchers", 0))
 
 
 def _measure_and_record(

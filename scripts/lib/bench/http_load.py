@@ -11,18 +11,20 @@ from launcher.processes import Failure, output_of
 
 MICROSECONDS_PER_UNIT = {"us": 1, "ms": 1e3, "s": 1e6}
 REQUESTS_PER_TURN = 100
+# A slower response fails the measurement.
+TIMEOUT_SECONDS = 10
 
 
 @dataclass(frozen=True)
 class Sample:
     requests_per_second: float
     median_us: float
+    requests: int = 0
 
 
 def run_wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
-    return parse_wrk(
-        name, output_of(["wrk", "--latency", "-t1", f"-c{clients}", f"-d{seconds}s", *arguments])
-    )
+    options = ["--latency", "-t1", f"-c{clients}", f"-d{seconds}s", f"--timeout={TIMEOUT_SECONDS}s"]
+    return parse_wrk(name, output_of(["wrk", *options, *arguments]))
 
 
 def parse_wrk(name: str, output: str) -> Sample:
@@ -31,10 +33,12 @@ def parse_wrk(name: str, output: str) -> Sample:
 
     latency = re.search(r"^ *50% +([\d.]+)(us|ms|s)", output, re.MULTILINE)
     rate = re.search(r"^Requests/sec: *([\d.]+)", output, re.MULTILINE)
-    if not latency or not rate:
+    requests = re.search(r"^ *(\d+) requests in ", output, re.MULTILINE)
+    if not latency or not rate or not requests:
         raise Failure(f"wrk printed no results ({name}):\n{output}")
     median_latency, unit = latency.groups()
-    return Sample(float(rate[1]), float(median_latency) * MICROSECONDS_PER_UNIT[unit])
+    median_us = float(median_latency) * MICROSECONDS_PER_UNIT[unit]
+    return Sample(float(rate[1]), median_us, int(requests[1]))
 
 
 def measure_alternately(addresses: dict[str, str], seconds: float) -> dict[str, float]:

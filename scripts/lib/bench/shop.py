@@ -13,6 +13,8 @@ from typing import Any
 from launcher.client import Client, Response
 from launcher.processes import HOST, ROOT, Processes, require_free
 
+from .proxy_servers import HAPROXY_HEADER_RULES
+
 STORE_PORT = 21500
 BALANCER_PORT = STORE_PORT + 1
 STATIC_PORT = STORE_PORT + 90
@@ -30,16 +32,7 @@ defaults
   timeout server 60s
 frontend headers
   bind {HOST}:{HAPROXY_PORT}
-  # The headers that the balancer sets, so that both proxies and their backends have the same work.
-  unique-id-format %[rand,hex,lower]%[rand,hex,lower]
-  http-request del-header x-forwarded- -m beg
-  http-request set-header x-forwarded-for %[src]
-  http-request set-header x-forwarded-proto http
-  http-request set-header x-forwarded-host %[req.hdr(host)]
-  http-request add-header cdn-loop haproxy-0123456789abcdef
-  http-request set-header x-request-id %[unique-id]
-  http-response set-header x-request-id %[unique-id]
-  default_backend storefronts
+{HAPROXY_HEADER_RULES}  default_backend storefronts
 frontend plain
   bind {HOST}:{PLAIN_HAPROXY_PORT}
   default_backend storefronts

@@ -2,6 +2,8 @@
 
 import math
 import os
+import platform
+import re
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,6 +35,13 @@ def cpu_seconds(pid: int) -> float:
     # PID, followed by three bits for the kind of clock.
     clock_id = ~pid << 3 | CPUCLOCK_SCHED
     return time.clock_gettime(clock_id)
+
+
+def describe_machine() -> str:
+    """The processor and the number of its cores, on which the ratios of a benchmark depend."""
+    # Not every architecture reports a model.
+    model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"{model[1] if model else platform.machine()}, {len(os.sched_getaffinity(0))} cores"
 
 
 def context_switches(pid: int) -> dict[str, int]:

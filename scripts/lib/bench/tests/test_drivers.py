@@ -5,7 +5,7 @@ import unittest
 from contextlib import redirect_stderr
 from xml.etree import ElementTree
 
-from bench import chart, comparison, etcd, failover, growth, replace, web
+from bench import chart, comparison, etcd, failover, growth, names, proxies, replace, shop_costs
 from bench.http_load import Sample, parse_wrk
 from bench.load import LoadResult
 from launcher.processes import Failure
@@ -32,6 +32,9 @@ class Comparison(unittest.TestCase):
         args = etcd.parse("", ["--loads", "mixed", "--loads", "put, 1", "--loads", "1 client"])
         self.assertEqual(args.loads, ["put, 1 client", "put, 128", "mixed (10 % put), 128"])
         self.assertEqual(etcd.parse("", []).loads, list(etcd.LOADS))
+
+    def test_no_training_load_is_measured(self) -> None:
+        self.assertFalse(set(etcd.TRAINING_LOADS) & set(etcd.LOADS.values()))
 
     def test_bad_arguments_are_named(self) -> None:
         for words in (
@@ -66,7 +69,7 @@ Medians of 3 rounds, etcd · Quorate:
 | put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | \
 **0.25** (0.25–0.25) | 20.0 · 20.0 |
 
-Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. \
+Memory of the largest node in MiB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. \
 Errors: 3 · 0."""
         self.assertEqual(comparison.table("etcd", baseline, candidate), expected)
 
@@ -162,13 +165,14 @@ p99 meanwhile is 1.25 times what it was before"""
 class Web(unittest.TestCase):
     WRK_OUTPUT = (
         "    Latency   1.00ms  2.00ms  9.00ms   87.50%\n     50%  {}\n     75%    9.00ms\n"
-        "Requests/sec:   1234.50\n"
+        "  2469 requests in 2.00s, 1.00MB read\nRequests/sec:   1234.50\n"
     )
 
     def test_latencies_of_wrk_become_microseconds(self) -> None:
         for text, microseconds in {"250.00us": 250, "1.50ms": 1500, "2.00s ": 2e6}.items():
             self.assertEqual(
-                parse_wrk("page", self.WRK_OUTPUT.format(text)), Sample(1234.5, microseconds)
+                parse_wrk("page", self.WRK_OUTPUT.format(text)),
+                Sample(1234.5, microseconds, requests=2469),
             )
 
     def test_failed_requests_are_no_result(self) -> None:
@@ -183,8 +187,8 @@ class Web(unittest.TestCase):
     def test_rates_are_those_of_many_clients_and_latencies_those_of_one(self) -> None:
         # A `Sample` has the requests per second, and the median latency in microseconds.
         pages = {
-            web.ONE_CLIENT: {"axum": [Sample(1, 50)]},
-            web.MANY_CLIENTS: {"axum": [Sample(3000, 2), Sample(1000, 2)]},
+            shop_costs.ONE_CLIENT: {"axum": [Sample(1, 50)]},
+            shop_costs.MANY_CLIENTS: {"axum": [Sample(3000, 2), Sample(1000, 2)]},
         }
         writes = {"put": [Sample(1, 900)], "order": [Sample(1, 4000)]}
         alternating = {"storefront": 100, "haproxy-plain": 110, "haproxy": 120, "quorate": 115.5}
@@ -195,4 +199,28 @@ class Web(unittest.TestCase):
 
 Median time in µs of an order: 4,000 (4,000–4,000); of a put: 900 (900–900)
 Added latency in µs, one client that alternates: haproxy-plain 10.0, haproxy 20.0, quorate 15.5"""
-        self.assertEqual(web.summary(pages, writes, alternating), expected)
+        self.assertEqual(shop_costs.summary(pages, writes, alternating), expected)
+
+    def test_each_proxy_is_compared_with_haproxy(self) -> None:
+        costs = {
+            "1 kB": {
+                "HAProxy": [proxies.Cost(9000, 40), proxies.Cost(7000, 60)],
+                "Quorate": [proxies.Cost(8000, 50), proxies.Cost(6000, 60)],
+            }
+        }
+        expected = """\
+| load | proxy | requests/s | CPU µs per request | ratio to HAProxy |
+| --- | --- | --- | --- | --- |
+| 1 kB | HAProxy | 8,000 | 50.0 | **1.00** (1.00–1.00) |
+| 1 kB | Quorate | 7,000 | 55.0 | **1.10** (1.00–1.25) |"""
+        self.assertEqual(proxies.summary(costs), expected)
+
+    def test_each_load_of_the_form_is_compared_with_a_registration(self) -> None:
+        costs = {
+            names.REGISTRATION: [names.Cost(2000, 500, 200, 300, web_memory_mib=20)],
+            "front page": [names.Cost(8000, 50, 100, 100, web_memory_mib=21)],
+        }
+        self.assertEqual(
+            names.summary(costs).splitlines()[-1],
+            "| front page | 8,000 | 50 | 100 | 100 | 250 | 0.25 | 21 |",
+        )
