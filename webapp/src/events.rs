@@ -8,26 +8,44 @@
 //! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection,
 //! otherwise in `?after=`. An instance that has not reached this revision yet sends nothing until
 //! it has.
+//!
+//! This module writes the format itself, because axum's `Sse` can neither share one event among
+//! many clients nor send several events in one chunk.
 
 use crate::app::App;
 use crate::live::{FeedItem, NameBatch};
 use crate::pages;
 use crate::problem::Problem;
 use crate::urls::parse_fields;
+use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, Stream, StreamExt};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, timeout_at};
 
+/// Sent at once, so that the browser knows that it is connected. `retry` is the number of
+/// milliseconds that it waits before it reconnects.
+const GREETING: &str = ": new names follow\nretry: 500\n\n";
+/// Browsers ignore an event without data.
+const MISSED_EVENT: &str = "event: missed\ndata: reload\n\n";
+const KEEP_ALIVE_COMMENT: &str = ":\n\n";
 /// Interval between keep-alive comments on an idle stream. Without them, proxies close the
 /// connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a browser waits before it reconnects.
-const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// No further event is added to a chunk of this size, which bounds the memory of a client that does
+/// not read.
+const CHUNK_BYTES: usize = 32 << 10;
+
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-cache"),
+    // Otherwise nginx holds events back until a buffer is full.
+    ("x-accel-buffering", "no"),
+];
 
 /// `GET /events`
 pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request) -> Response {
@@ -47,68 +65,80 @@ pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request)
         _permit: permit,
     };
 
-    // Sent at once, so that the browser knows that it is connected.
-    let greeting = stream::iter([Ok(Event::default()
-        .comment("new names follow")
-        .retry(RECONNECT_DELAY))]);
-    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE_INTERVAL);
-    let events = Sse::new(greeting.chain(subscriber.into_stream())).keep_alive(keep_alive);
-
-    // Otherwise nginx holds events back until a buffer is full.
-    ([("x-accel-buffering", "no")], events).into_response()
+    let chunks = stream::iter([GREETING.to_owned()]).chain(subscriber.into_stream());
+    (HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response()
 }
 
 /// A client that listens for new names.
 struct EventSubscriber {
     app: Arc<App>,
-    /// Signals each change of the name feed. The value is not used.
-    feed_changes: watch::Receiver<u64>,
+    /// Signals changes of the name feed.
+    feed_changes: watch::Receiver<()>,
     /// The last revision that it has received.
     last_revision: i64,
-    /// Whether it has been sent `missed`, which is the last event of a stream.
+    /// Whether the stream ends after the current chunk.
     is_finished: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl EventSubscriber {
-    fn into_stream(self) -> impl Stream<Item = Result<Event, Infallible>> + Send {
+    fn into_stream(self) -> impl Stream<Item = String> + Send {
         stream::unfold(self, |mut subscriber| async {
-            let event = subscriber.next_event().await?;
-            Some((Ok(event), subscriber))
+            let chunk = subscriber.next_chunk().await?;
+            Some((chunk, subscriber))
         })
     }
 
-    async fn next_event(&mut self) -> Option<Event> {
-        while !self.is_finished {
+    /// Waits for events, or for the time of a keep-alive comment. `None` at the end of the stream.
+    async fn next_chunk(&mut self) -> Option<String> {
+        let keep_alive_at = Instant::now() + KEEP_ALIVE_INTERVAL;
+        loop {
             // Mark the current state as seen before reading the feed, so that any later change
             // ends the wait below.
-            self.feed_changes.borrow_and_update();
+            self.feed_changes.mark_unchanged();
+            let events = self.take_available_events();
+            if !events.is_empty() {
+                return Some(events);
+            }
+            if self.is_finished {
+                return None;
+            }
+
+            match timeout_at(keep_alive_at, self.feed_changes.changed()).await {
+                Ok(changed) => changed.ok()?,
+                Err(_) => return Some(KEEP_ALIVE_COMMENT.to_owned()),
+            }
+        }
+    }
+
+    fn take_available_events(&mut self) -> String {
+        let mut events = String::new();
+        while !self.is_finished && events.len() < CHUNK_BYTES {
             match self.app.name_feed.next_item_after(self.last_revision) {
                 FeedItem::Batch(batch) => {
                     self.last_revision = batch.revision;
-                    return Some(self.names_event(&batch));
+                    events.push_str(batch.event.get_or_init(|| names_event(&self.app, &batch)));
                 }
-                FeedItem::Pending => self.feed_changes.changed().await.ok()?,
+                FeedItem::Pending => break,
                 FeedItem::Missed => {
                     self.is_finished = true;
-                    // Browsers ignore an event without data.
-                    return Some(Event::default().event("missed").data("reload"));
+                    events.push_str(MISSED_EVENT);
                 }
-                FeedItem::Closed => return None,
+                FeedItem::Closed => self.is_finished = true,
             }
         }
-        None
+        events
     }
+}
 
-    fn names_event(&self, batch: &NameBatch) -> Event {
-        // A carriage return would end a line of the event. Names that this app registers contain
-        // none.
-        let rows = pages::render_rows(&self.app, &batch.entries).replace('\r', "&#13;");
-        Event::default()
-            .event("names")
-            .id(batch.revision.to_string())
-            .data(rows)
-    }
+/// Renders the event of a batch. Its ages are outdated when a client gets it later, but the page's
+/// script computes them from the times anyway.
+fn names_event(app: &App, batch: &NameBatch) -> String {
+    // A carriage return would end a line of the event. Names that this app registers contain none.
+    let data = pages::render_rows(app, &batch.entries)
+        .replace('\r', "&#13;")
+        .replace('\n', "\ndata: ");
+    format!("event: names\nid: {}\ndata: {data}\n\n", batch.revision)
 }
 
 fn last_seen_revision(request: &Request) -> Result<i64, Problem> {

@@ -6,6 +6,9 @@
 //! learns that it has missed some ([`FeedItem::Missed`]) and must read the list again. There are no
 //! queues for listeners: a slow one just asks later.
 //!
+//! Waking a listener costs a write in the web app and another in the balancer. While names arrive
+//! in quick succession, listeners are therefore woken only once per [`WAKE_INTERVAL`].
+//!
 //! Any other change to the names, such as a deletion, also makes listeners read the list again.
 //! Only the store knows which name moves up to fill a page.
 
@@ -16,9 +19,9 @@ use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
 /// Number of revisions that are kept for slow and reconnecting listeners.
@@ -27,6 +30,11 @@ pub(crate) const RECENT_REVISIONS_MAX: usize = 512;
 const BATCH_NAMES_MAX: usize = 20;
 /// Maximum number of listeners. Further ones get status 503.
 pub(crate) const LISTENERS_MAX: usize = 1024;
+/// The least time between two wake-ups of the listeners, unless [`WAKE_REVISIONS`] are waiting.
+const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+/// With this many new revisions, listeners are woken at once, so that they have time to read them
+/// before they are dropped.
+const WAKE_REVISIONS: usize = RECENT_REVISIONS_MAX / 4;
 /// Pause before a watch that has ended or failed is started again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -37,6 +45,8 @@ pub(crate) struct NameBatch {
     pub revision: i64,
     /// At least one.
     pub entries: Vec<Entry>,
+    /// The server-sent event with these names. The first listener renders it for all.
+    pub event: OnceLock<String>,
 }
 
 /// The names after a revision.
@@ -55,8 +65,9 @@ pub(crate) enum FeedItem {
 /// A feed of recently registered names. This instance's watch fills it, and listeners read it.
 pub struct Names {
     state: Mutex<FeedState>,
-    /// Counts changes to `state`, only to wake the listeners.
-    change_counter: watch::Sender<u64>,
+    /// Signals each change of `state` to [`Names::wake_after_changes`].
+    has_changed: Notify,
+    wake_ups: watch::Sender<()>,
     listener_permits: Arc<Semaphore>,
 }
 
@@ -65,6 +76,7 @@ pub struct Names {
 struct FeedState {
     start_revision: Option<i64>,
     recent_batches: VecDeque<Arc<NameBatch>>,
+    revisions_since_wake_up: usize,
     is_closed: bool,
 }
 
@@ -72,7 +84,8 @@ impl Default for Names {
     fn default() -> Names {
         Names {
             state: Mutex::default(),
-            change_counter: watch::Sender::new(0),
+            has_changed: Notify::new(),
+            wake_ups: watch::Sender::new(()),
             listener_permits: Arc::new(Semaphore::new(LISTENERS_MAX)),
         }
     }
@@ -94,8 +107,27 @@ impl Names {
             }
         };
 
-        tokio::select! { () = watch_loop => {}, () = stop => {} }
+        tokio::select! {
+            () = watch_loop => {}
+            () = self.wake_after_changes() => {}
+            () = stop => {}
+        }
         self.update_state(|state| state.is_closed = true);
+        self.wake_listeners();
+    }
+
+    /// Wakes the listeners at once after a quiet period, and otherwise once per [`WAKE_INTERVAL`].
+    async fn wake_after_changes(&self) {
+        loop {
+            self.has_changed.notified().await;
+            self.wake_listeners();
+            sleep(WAKE_INTERVAL).await;
+        }
+    }
+
+    fn wake_listeners(&self) {
+        self.lock_state().revisions_since_wake_up = 0;
+        self.wake_ups.send_replace(());
     }
 
     /// Watches the prefix `BY_NAME`, which has one key per name, until the watch ends or fails.
@@ -144,16 +176,24 @@ impl Names {
                 }
             }
         });
+
+        if self.lock_state().revisions_since_wake_up >= WAKE_REVISIONS {
+            self.wake_listeners();
+        }
     }
 
     fn update_state(&self, change: impl FnOnce(&mut FeedState)) {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
-        self.change_counter.send_modify(|changes| *changes += 1);
+        change(&mut self.lock_state());
+        self.has_changed.notify_one();
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, FeedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the names that follow a revision.
     pub(crate) fn next_item_after(&self, after: i64) -> FeedItem {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.lock_state();
         match state.start_revision {
             _ if state.is_closed => FeedItem::Closed,
             None => FeedItem::Pending,
@@ -172,8 +212,8 @@ impl Names {
 
     /// Signals that the result of [`Names::next_item_after`] may have changed. Subscribe before
     /// calling that.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
-        self.change_counter.subscribe()
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.wake_ups.subscribe()
     }
 
     /// Reserves a slot for a listener. `None` if there are too many.
@@ -199,9 +239,12 @@ impl FeedState {
                     last.is_none_or(|last| last.revision < revision),
                     "a watch returns revisions in order"
                 );
-                let entries = vec![entry];
-                self.recent_batches
-                    .push_back(Arc::new(NameBatch { revision, entries }));
+                self.revisions_since_wake_up += 1;
+                self.recent_batches.push_back(Arc::new(NameBatch {
+                    revision,
+                    entries: vec![entry],
+                    event: OnceLock::new(),
+                }));
             }
         }
 
@@ -229,6 +272,7 @@ mod tests {
     use chrono::DateTime;
     use kv_proto::mvccpb::KeyValue;
     use proptest::prelude::*;
+    use tokio::time::Instant;
 
     fn put_event(revision: i64, name: &str) -> Event {
         let name = Name::parse(name).expect("a name");
@@ -335,6 +379,47 @@ mod tests {
                 (vec![(3, "Grace".to_owned())], FeedItem::Pending)
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn names_in_quick_succession_share_a_wake_up() {
+        let names = Arc::new(Names::default());
+        let mut wake_ups = names.subscribe();
+        let waker = Arc::clone(&names);
+        tokio::spawn(async move { waker.wake_after_changes().await });
+        let started = Instant::now();
+
+        names.reset_to_revision(0);
+        wake_ups.changed().await.unwrap();
+        assert_eq!(started.elapsed(), Duration::ZERO);
+
+        names.apply_events(&[put_event(1, "Ada")]);
+        names.apply_events(&[put_event(2, "Grace")]);
+        wake_ups.changed().await.unwrap();
+        assert_eq!(started.elapsed(), WAKE_INTERVAL);
+
+        sleep(10 * WAKE_INTERVAL).await;
+        assert!(!wake_ups.has_changed().unwrap());
+    }
+
+    #[test]
+    fn a_burst_wakes_listeners_before_they_miss_names() {
+        let names = Names::default();
+        names.reset_to_revision(0);
+        let mut wake_ups = names.subscribe();
+        let last_revision = 4 * RECENT_REVISIONS_MAX as i64;
+
+        let mut last_seen = 0;
+        for revision in 1..=last_revision {
+            names.apply_events(&[put_event(revision, &format!("n{revision}"))]);
+            if wake_ups.has_changed().unwrap() {
+                wake_ups.mark_unchanged();
+                let (delivered, end) = read_all(&names, last_seen);
+                assert_eq!((delivered.len(), end), (WAKE_REVISIONS, FeedItem::Pending));
+                last_seen = revision;
+            }
+        }
+        assert_eq!(last_seen, last_revision);
     }
 
     proptest! {
