@@ -6,6 +6,7 @@
 
 use crate::clock::Clock;
 use crate::entry::{Entry, StoredEntry};
+use crate::first_page::FirstPageCache;
 use crate::live::Names;
 use crate::name::Name;
 use crate::problem::Problem;
@@ -18,10 +19,13 @@ use tokio::sync::Semaphore;
 /// Maximum number of concurrent requests, not counting health and metrics. Further ones get status
 /// 503 at once, which is better than a queue in which all requests time out.
 pub(crate) const REQUESTS_MAX: usize = 512;
+/// Names per page.
+pub(crate) const PAGE_LEN: usize = 20;
 
 /// The state shared by all requests.
 pub struct App {
     pub(crate) registry: Registry,
+    pub(crate) first_page: FirstPageCache,
     pub(crate) name_feed: Arc<Names>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: String,
@@ -42,6 +46,7 @@ impl App {
     ) -> App {
         App {
             registry,
+            first_page: FirstPageCache::new(PAGE_LEN),
             name_feed,
             clock,
             host,

@@ -60,6 +60,7 @@ pub mod cli;
 mod clock;
 mod entry;
 mod events;
+mod first_page;
 mod health;
 mod keys;
 mod list;
@@ -73,6 +74,7 @@ mod request_metrics;
 mod routes;
 mod search;
 mod server;
+mod shared_read;
 mod submission;
 mod urls;
 

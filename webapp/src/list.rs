@@ -15,7 +15,7 @@ use crate::keys::{
 };
 use crate::registry::{Registry, StoreError};
 use bytes::Bytes;
-use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 
@@ -41,6 +41,67 @@ pub(crate) struct Page {
     pub total: Option<u64>,
     /// The revision of the store at which the page was read.
     pub revision: i64,
+}
+
+/// The state of the store at one moment, and its number of names.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoreVersion {
+    /// `None` if the response had no header.
+    header: Option<ResponseHeader>,
+    total: u64,
+}
+
+impl StoreVersion {
+    /// Whether the store certainly had the same contents at both moments. A restored cluster reuses
+    /// revisions, so the cluster's ID and the Raft term have to match as well.
+    pub(crate) fn is_same_state_as(&self, other: &StoreVersion) -> bool {
+        let (Some(own), Some(others)) = (self.header, other.header) else {
+            return false;
+        };
+        own.cluster_id == others.cluster_id
+            && own.raft_term == others.raft_term
+            && own.revision == others.revision
+            && self.total == other.total
+    }
+
+    fn revision(&self) -> i64 {
+        self.header
+            .map_or(LATEST_REVISION, |header| header.revision)
+    }
+}
+
+/// Reads the current version of the store, with one linearizable read.
+///
+/// # Errors
+/// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
+pub(crate) async fn read_version(registry: &Registry) -> Result<StoreVersion, StoreError> {
+    let response = registry.range(count_request(LATEST_REVISION)).await?;
+    Ok(StoreVersion {
+        header: response.header,
+        total: u64::try_from(response.count).unwrap_or(0),
+    })
+}
+
+/// Reads the first page at `version`, or at the latest revision if that one has been compacted.
+///
+/// # Errors
+/// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
+pub(crate) async fn read_first_page(
+    registry: &Registry,
+    version: &StoreVersion,
+    limit: usize,
+) -> Result<Page, StoreError> {
+    let mut reader = PageReader {
+        registry,
+        revision: version.revision(),
+        total: Some(version.total),
+    };
+
+    let cursor = None;
+    match reader.read_page(cursor, limit).await {
+        Err(StoreError::Refused(_)) => read_page(registry, cursor, limit).await,
+        result => result,
+    }
 }
 
 /// Reads a page of at most `limit` entries. Without a cursor, that is the first page.
@@ -283,13 +344,7 @@ impl PageReader<'_> {
             return Ok(total);
         }
 
-        let request = RangeRequest {
-            key: BY_NAME.into(),
-            range_end: prefix_end(BY_NAME).into(),
-            revision: self.revision,
-            count_only: true,
-            ..RangeRequest::default()
-        };
+        let request = count_request(self.revision);
         let total = u64::try_from(self.registry.range(request).await?.count).unwrap_or(0);
         self.total = Some(total);
         Ok(total)
@@ -314,6 +369,16 @@ impl PageReader<'_> {
             self.revision = response.header.map_or(0, |header| header.revision);
         }
         Ok(response)
+    }
+}
+
+fn count_request(revision: i64) -> RangeRequest {
+    RangeRequest {
+        key: BY_NAME.into(),
+        range_end: prefix_end(BY_NAME).into(),
+        revision,
+        count_only: true,
+        ..RangeRequest::default()
     }
 }
 

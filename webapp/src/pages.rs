@@ -5,7 +5,7 @@
 //! `unsure` says that an earlier attempt may have stored the name. A `Problem` is the error of a
 //! request.
 
-use crate::app::{App, RegisteredName, parse_name};
+use crate::app::{App, PAGE_LEN, RegisteredName, parse_name};
 use crate::assets::{ICON_PATH, script_link, style_link};
 use crate::clock::{format_age, rfc3339};
 use crate::entry::Entry;
@@ -25,9 +25,6 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use http::{HeaderMap, StatusCode, Uri, header};
 use kv_proto::origin;
 use std::sync::Arc;
-
-/// Names per page.
-const PAGE_LEN: usize = 20;
 
 /// The common parts of all pages.
 struct PageLayout<'a> {
@@ -227,14 +224,19 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
         }
     }
 
-    let page = list::read_page(&app.registry, cursor, PAGE_LEN).await;
+    let page = match cursor {
+        None => app.first_page.read(&app.registry).await,
+        Some(_) => list::read_page(&app.registry, cursor, PAGE_LEN)
+            .await
+            .map(Arc::new),
+    };
     let Page {
-        entries,
+        ref entries,
         newer,
         older,
         total,
         revision,
-    } = page.map_err(Problem::read_failed)?;
+    } = *page.map_err(Problem::read_failed)?;
 
     let confirmed = match registered_name {
         Some(name) => confirmation_row(app, &name).await?,
@@ -262,8 +264,8 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
         formatted_total: group_digits(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
         rows: entries
-            .into_iter()
-            .map(|entry| app.entry_row(entry))
+            .iter()
+            .map(|entry| app.entry_row(entry.clone()))
             .collect(),
         newer: newer.map(link),
         older: older.map(link),

@@ -3,10 +3,12 @@
 //! `TestApp::submit` registers a name through the form, and `register` through the JSON API.
 //! `FakeStore::take_range_sizes` returns the number of keys of each range read since its last call.
 
-use crate::common::store::FakeStore;
+use crate::common::store::{FakeStore, Fault};
 use crate::common::{TestApp, header, read_text};
 use chrono::TimeDelta;
 use reqwest::Method;
+use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// The number of names on a full page.
 const PAGE_LEN: usize = 20;
@@ -310,6 +312,57 @@ async fn among_many_names_a_lookup_reads_few_and_shows_the_closest_first() {
     assert_eq!(listed_names(&page)[..2], ["José", "Joseph 10"]);
     assert!(store.take_range_sizes().iter().sum::<usize>() < 200);
     assert!(app.get_page("/").await.1.contains("20,001 registered"));
+}
+
+#[tokio::test]
+async fn an_unchanged_front_page_costs_one_read_without_keys() {
+    let (store, app) = start_store_and_app().await;
+    store_name(&store, "Ada", 1);
+    app.get_page("/").await;
+    store.take_range_sizes();
+
+    app.clock.advance(TimeDelta::minutes(3));
+    let (_, page) = app.get_page("/").await;
+    assert_eq!(store.take_range_sizes(), [0]);
+    assert_eq!(listed_names(&page), ["Ada"]);
+    assert!(page.contains("3 minutes ago"));
+
+    store_name(&store, "Grace", 2);
+    assert_eq!(listed_names(&app.get_page("/").await.1), ["Grace", "Ada"]);
+}
+
+#[tokio::test]
+async fn the_front_page_follows_another_cluster_at_the_same_revision() {
+    let (store, app) = start_store_and_app().await;
+    store_name(&store, "Ada", 1);
+    assert_eq!(listed_names(&app.get_page("/").await.1), ["Ada"]);
+
+    store.replace_cluster();
+    store_name(&store, "Grace", 1);
+    assert_eq!(listed_names(&app.get_page("/").await.1), ["Grace"]);
+}
+
+#[tokio::test]
+async fn the_front_page_survives_a_compaction_between_its_reads() {
+    let (store, app) = start_store_and_app().await;
+    store_name(&store, "Ada", 1);
+    let (started, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    for _ in 0..2 {
+        store.fail_next_range(Fault::Wait {
+            started: started.clone(),
+            resume: resume.clone(),
+        });
+    }
+
+    let write_before_second_read = async {
+        started.notified().await;
+        resume.notify_one();
+        started.notified().await;
+        store_name(&store, "Grace", 2);
+        resume.notify_one();
+    };
+    let ((_, page), ()) = tokio::join!(app.get_page("/"), write_before_second_read);
+    assert_eq!(listed_names(&page), ["Grace", "Ada"]);
 }
 
 #[tokio::test]

@@ -2,7 +2,8 @@
 //! fail.
 //!
 //! The fake store supports only equality of create revisions, puts, and ranges in ascending key
-//! order. It rejects everything else, so that a test cannot pass by accident.
+//! order at the latest revision. It rejects everything else, so that a test cannot pass by
+//! accident.
 
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
@@ -10,8 +11,8 @@ use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
 use kv_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseOp,
-    TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader,
+    ResponseOp, TxnRequest, TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 use std::collections::{BTreeMap, VecDeque};
@@ -50,6 +51,7 @@ pub enum Fault {
 struct StoreState {
     /// The value and the revision of each key.
     keys: BTreeMap<Vec<u8>, (Vec<u8>, i64)>,
+    cluster_id: u64,
     revision: i64,
     txn_faults: VecDeque<Fault>,
     range_faults: VecDeque<Fault>,
@@ -148,6 +150,14 @@ impl FakeStore {
         assert!(state.keys.remove(key.as_bytes()).is_some(), "{key} exists");
     }
 
+    /// Replaces the store with an empty cluster at revision 0.
+    pub fn replace_cluster(&self) {
+        let mut state = self.state();
+        state.cluster_id += 1;
+        state.revision = 0;
+        state.keys.clear();
+    }
+
     /// How many keys each range returned since the last call.
     pub fn take_range_sizes(&self) -> Vec<usize> {
         std::mem::take(&mut self.state().range_sizes)
@@ -193,10 +203,15 @@ impl StoreState {
 
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Status> {
         let is_sorted = request.sort_order != 0;
-        let is_historical = request.revision != 0;
-        if is_sorted || is_historical || request.serializable {
+        if is_sorted || request.serializable {
             return Err(Status::unimplemented(
                 "the test store supports only linearizable ranges in key order",
+            ));
+        }
+
+        if request.revision != 0 && request.revision != self.revision {
+            return Err(Status::out_of_range(
+                "etcdserver: mvcc: required revision has been compacted",
             ));
         }
 
@@ -235,12 +250,15 @@ impl StoreState {
             .collect();
 
         self.range_sizes.push(kvs.len());
-        // Without a header, the app learns no revision, and never asks for an earlier one.
         Ok(RangeResponse {
             more: matches.len() > limit,
             count: matches.len() as i64,
             kvs,
-            header: None,
+            header: Some(ResponseHeader {
+                cluster_id: self.cluster_id,
+                revision: self.revision,
+                ..ResponseHeader::default()
+            }),
         })
     }
 
