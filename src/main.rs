@@ -78,14 +78,23 @@ fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<u
 
     match command {
         MainCommand::Node(_) => Some(kv_node::worker_threads()),
-        // Nothing in the balancer blocks, so the main thread can replace a single worker thread.
-        MainCommand::Balancer(_) => match kv_node::worker_threads() {
-            1 => Some(MAIN_THREAD_ONLY),
-            threads => Some(threads),
-        },
+        MainCommand::Balancer(_) => Some(non_blocking_worker_threads()),
+        // `None` lets the runtime report an invalid variable.
+        MainCommand::Web(_) => configured_threads()
+            .is_ok()
+            .then(non_blocking_worker_threads),
         // `quorate announce` runs beside every instance of a service, and it mostly waits.
         MainCommand::Announce(_) => Some(MAIN_THREAD_ONLY),
         _ => None,
+    }
+}
+
+/// The number of worker threads for a server in which nothing blocks, so that the main thread can
+/// replace a single worker.
+fn non_blocking_worker_threads() -> usize {
+    match kv_node::worker_threads() {
+        1 => MAIN_THREAD_ONLY,
+        threads => threads,
     }
 }
 
