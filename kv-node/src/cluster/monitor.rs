@@ -56,7 +56,10 @@ impl HealthMonitor {
         let mut chunks_sent = 0;
 
         loop {
-            tokio::time::sleep(self.leadership.tick_interval()).await;
+            self.leadership
+                .timer()
+                .sleep(self.leadership.tick_interval())
+                .await;
 
             let chunks_before =
                 std::mem::replace(&mut chunks_sent, snapshot_transfers.chunks_read());

@@ -37,7 +37,10 @@ use super::{
     log_dir::LOG_DIR,
     reserve::{self, FreeSpace, ReserveAction},
 };
-use crate::runtime::blocking::{is_single_threaded, spawn_blocking};
+use crate::runtime::{
+    blocking::{is_single_threaded, spawn_blocking},
+    timer::CoalescingTimer,
+};
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for
 /// the next segment of the log, and for the store to write what is already in the log.
@@ -293,7 +296,12 @@ impl SpaceMonitor {
 
     /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is
     /// nearly full, and when the disk has space again.
-    pub(crate) async fn run(self, dir: impl AsRef<Path>, free_bytes: FreeBytesFn) {
+    pub(crate) async fn run(
+        self,
+        dir: impl AsRef<Path>,
+        free_bytes: FreeBytesFn,
+        timer: CoalescingTimer,
+    ) {
         let mut has_warned = false;
         let mut compacted = self.store.compacted();
         // Simulations and tests run on a single thread, and get no reserve.
@@ -322,7 +330,7 @@ impl SpaceMonitor {
             let previously_compacted = std::mem::replace(&mut compacted, self.store.compacted());
             let needs_space = compacted > previously_compacted || self.is_stalled_by_full_disk();
             self.adjust_reserve(needs_space).await;
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            timer.sleep(CHECK_INTERVAL).await;
         }
     }
 

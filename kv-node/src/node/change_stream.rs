@@ -176,7 +176,7 @@ impl Node {
             if let Some(term) = self.inner.leadership.leading_term() {
                 return term;
             }
-            sleep(POLL_INTERVAL).await;
+            self.timer().sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -184,7 +184,7 @@ impl Node {
     pub(super) async fn report_while_leading(&self, term: u64, report: impl Fn()) {
         while self.inner.leadership.leading_term() == Some(term) {
             report();
-            sleep(POLL_INTERVAL).await;
+            self.timer().sleep(POLL_INTERVAL).await;
         }
     }
 }

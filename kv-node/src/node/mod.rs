@@ -70,7 +70,7 @@ use crate::{
     },
     data_dir::{last_error::LastError, quota::SpaceMonitor},
     format::types::AppliedClusterConfig,
-    runtime::shared::Shared,
+    runtime::{shared::Shared, timer::CoalescingTimer},
     security::auth::Authenticator,
     telemetry::{audit::AuditLog, instruments::Instruments},
     watch::Hub,
@@ -635,7 +635,7 @@ impl Node {
         // channel closes when Raft stops.
         let mut roles = RoleWatcher::new(&self.inner.raft);
         let mut rejection = self.inner.rejection.subscribe();
-        let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
+        let mut next_store_check = Instant::now();
 
         loop {
             if let Some(reason) = self.raft_failure() {
@@ -654,11 +654,19 @@ impl Node {
                     return self.raft_failure().unwrap_or_else(|| "raft has stopped".to_owned());
                 },
                 _ = rejection.changed() => {}
-                _ = store_check.tick() => if let Some(reason) = self.storage_failure() {
-                    return reason;
-                },
+                () = tokio::time::sleep_until(next_store_check) => {
+                    if let Some(reason) = self.storage_failure() {
+                        return reason;
+                    }
+                    next_store_check = self.timer().deadline(STORE_CHECK_INTERVAL);
+                }
             }
         }
+    }
+
+    /// The timer for periodic tasks.
+    pub(crate) fn timer(&self) -> CoalescingTimer {
+        self.inner.leadership.timer()
     }
 
     /// The fatal error that has stopped Raft, if any.

@@ -60,7 +60,8 @@ pub(crate) async fn record_events(node: Node, name: String) {
 
     loop {
         // Raft's metrics end when the node stops.
-        if let Ok(Err(_)) = tokio::time::timeout(COMPARISON_INTERVAL, roles.changed()).await {
+        let next_comparison = node.timer().deadline(COMPARISON_INTERVAL);
+        if let Ok(Err(_)) = tokio::time::timeout_at(next_comparison, roles.changed()).await {
             return;
         }
         roles.borrow_and_update();

@@ -10,5 +10,6 @@ pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod resources;
 pub(crate) mod shared;
+pub(crate) mod timer;
 pub(crate) mod urls;
 pub(crate) mod wall_clock;

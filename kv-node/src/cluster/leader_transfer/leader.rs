@@ -16,7 +16,7 @@ use futures::{
 };
 use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     LeaderTransfer,
@@ -25,9 +25,12 @@ use super::{
     voter_health::VoterHealth,
     watchdog::{CheckKind, ClusterSample, VoterSample, Watchdog},
 };
-use crate::consensus::{
-    health::{follower::ReplicationSample, limits},
-    raft::{roles::RoleWatcher, transfer},
+use crate::{
+    consensus::{
+        health::{follower::ReplicationSample, limits},
+        raft::{roles::RoleWatcher, transfer},
+    },
+    runtime::timer::CoalescingTimer,
 };
 
 /// A term in which this node leads other voters.
@@ -56,13 +59,13 @@ impl LeaderTerm {
 
 impl LeaderTransfer {
     /// Looks for a better leader whenever this node leads. Returns when Raft has stopped.
-    pub(super) async fn supervise_terms(&self) {
+    pub(super) async fn supervise_terms(&self, timer: CoalescingTimer) {
         let mut roles = RoleWatcher::new(&self.0.raft);
         loop {
             let term = LeaderTerm::current(&roles);
             let leading = async {
                 if let Some(term) = &term {
-                    Box::pin(self.supervise_term(&term.voters)).await;
+                    Box::pin(self.supervise_term(&term.voters, timer)).await;
                 }
                 // openraft never cancels a transfer, so there is nothing to do until the term ends.
                 std::future::pending().await
@@ -89,14 +92,14 @@ impl LeaderTransfer {
 
     /// Tracks the health of the other voters until one of them should lead, and transfers the
     /// leadership to it.
-    async fn supervise_term(&self, voters: &[u64]) {
+    async fn supervise_term(&self, voters: &[u64], timer: CoalescingTimer) {
         let health = Mutex::default();
         let others = voters.iter().filter(|id| **id != self.local_id());
         let health_polls: Vec<_> = others.map(|id| self.poll_health(*id, &health)).collect();
         let (successor, check) = tokio::select! {
             biased;
             _ = join_all(health_polls) => unreachable!("there are other voters, and they are followed for ever"),
-            chosen = self.wait_for_successor(voters, &health) => chosen,
+            chosen = self.wait_for_successor(voters, &health, timer) => chosen,
         };
         assert!(
             successor != self.local_id() && voters.contains(&successor),
@@ -134,11 +137,11 @@ impl LeaderTransfer {
         &self,
         voters: &[u64],
         health: &Mutex<BTreeMap<u64, VoterHealth>>,
+        timer: CoalescingTimer,
     ) -> (u64, CheckKind) {
         let term_started_at = Instant::now();
         let tick = self.0.network.timeouts().tick();
-        let mut ticks = interval(tick);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_tick = term_started_at;
 
         let take_sample = || self.sample_cluster(voters, &health.lock(), term_started_at.elapsed());
         let priority_transfers = self
@@ -155,7 +158,8 @@ impl LeaderTransfer {
         loop {
             tokio::select! {
                 biased;
-                _ = ticks.tick() => {
+                () = sleep_until(next_tick) => {
+                    next_tick = timer.deadline(tick);
                     if let Some(check) = watchdog.tick(&take_sample()) {
                         tracing::debug!(?check, "checking the connectivity");
                         let request = self.probe_request(check, term_started_at);

@@ -262,7 +262,7 @@ impl LeaderTransfer {
         tokio::join!(
             Box::pin(self.monitor_leader(&leader_contact)),
             Box::pin(self.monitor_forwarding(&leadership)),
-            self.supervise_terms()
+            self.supervise_terms(leadership.timer())
         );
     }
 

@@ -69,7 +69,7 @@ impl LeaseExpirer {
         loop {
             // After a full batch, more leases may be waiting, so continue without a pause.
             if self.revoke_replaced().await != Some(REPLACED_IDS_MAX) {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                self.keeper.leadership.timer().sleep(CHECK_INTERVAL).await;
             }
         }
     }
@@ -119,7 +119,10 @@ impl LeaseExpirer {
                     .unwrap_or(RETRY_INTERVAL),
                 None => CHECK_INTERVAL,
             };
-            if !pause.is_zero() {
+            if pause == CHECK_INTERVAL {
+                let next_check = leadership.timer().deadline(CHECK_INTERVAL);
+                leadership.wait_for_change(next_check).await;
+            } else if !pause.is_zero() {
                 leadership.wait_for_change(Instant::now() + pause).await;
             }
         }

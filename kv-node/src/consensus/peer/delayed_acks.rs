@@ -19,8 +19,7 @@ use crate::format::types::TypeConfig;
 
 /// Maximum delay of a duplicate acknowledgement.
 ///
-/// tokio has to wake a thread whenever a new timer expires before all others. To avoid that, this
-/// delay is longer than the default tick interval of the election timer.
+/// It is long enough that the next write usually arrives first.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different

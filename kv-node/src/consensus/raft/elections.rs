@@ -16,6 +16,9 @@
 //! - A node that should not lead lets the others go first. One that may lack acknowledged writes
 //!   does not campaign ([`super::forks`]).
 //!
+//! While heartbeats arrive, the timer ticks only once per heartbeat interval, to save CPU time. An
+//! event that can lead to an election wakes it at once.
+//!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they
 //! hear from the leader (see also [`vote_rejection`]).
 //!
@@ -30,16 +33,20 @@ use openraft::{
     metrics::RaftServerMetrics,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Raft,
     forks::PeerLogs,
     leader::{LeaderActivity, LeaderContact, leader_lease},
+    roles::RoleWatcher,
 };
-use crate::format::types::{LogId, TypeConfig, Vote};
+use crate::{
+    format::types::{LogId, TypeConfig, Vote},
+    runtime::timer::CoalescingTimer,
+};
 
-/// Ticks per heartbeat interval.
+/// Ticks per heartbeat interval, unless the timer is idle.
 const TICKS_PER_HEARTBEAT: u32 = 4;
 /// An ID that no member has. A transfer to it only ends the leader's lease on this node. openraft
 /// does not document this use, so `kv-node/tests/openraft_assumptions.rs` tests it.
@@ -54,6 +61,8 @@ struct TimerInput {
     has_leader: bool,
     /// The signs of life from leaders.
     activity: LeaderActivity,
+    /// The time since the last of them.
+    since_last_contact: Duration,
     /// How many voters may campaign before this node.
     campaign_rank: u32,
     /// Whether this node is the only voter.
@@ -97,6 +106,9 @@ struct ElectionTimer {
     /// [`LeaderActivity::rejected_candidates`] at the last check.
     rejected_candidates: u64,
     early_campaign: EarlyCampaign,
+    /// Whether no action can become due within a heartbeat interval, unless the leader's connection
+    /// is lost, a candidate is rejected or the role changes. The next tick can then wait that long.
+    is_idle: bool,
 }
 
 /// Whether a node skips its pause, because it has a longer log than a candidate.
@@ -131,6 +143,7 @@ impl ElectionTimer {
             pause: Duration::ZERO,
             rejected_candidates: 0,
             early_campaign: EarlyCampaign::NotScheduled,
+            is_idle: false,
         }
     }
 
@@ -138,11 +151,21 @@ impl ElectionTimer {
         self.heartbeat_interval / TICKS_PER_HEARTBEAT
     }
 
+    /// The longest time until the next tick.
+    fn next_tick_after(&self) -> Duration {
+        if self.is_idle {
+            self.heartbeat_interval
+        } else {
+            self.tick_interval()
+        }
+    }
+
     /// Updates the timer with the time that has passed, and with what has changed meanwhile.
     fn advance(&mut self, now: Duration, input: &TimerInput) {
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
         // A longer gap between ticks means that this node was not running, and does not count.
-        self.quiet_for += elapsed.min(2 * self.tick_interval());
+        let elapsed = elapsed.min(self.next_tick_after() + self.tick_interval());
+        self.quiet_for += elapsed;
 
         let is_disconnected = is_leader_disconnected(input);
         if is_disconnected && !self.was_disconnected && self.campaigns == 0 {
@@ -161,17 +184,33 @@ impl ElectionTimer {
         if has_new_activity {
             self.campaigns = 0;
         }
-        if has_new_activity || input.term != self.last_term {
+        let is_new_term = input.term != self.last_term;
+        if has_new_activity || is_new_term {
             self.last_term = input.term;
             self.last_activity_count = input.activity.count;
-            self.quiet_for = Duration::ZERO;
+            // An idle timer notices a heartbeat late, which must not postpone the timeouts.
+            self.quiet_for = if self.is_idle && !is_new_term {
+                input.since_last_contact.min(elapsed)
+            } else {
+                Duration::ZERO
+            };
             self.has_abandoned_leader = false;
         }
     }
 
+    /// Whether a leader is connected, and its last heartbeat is recent.
+    fn is_leader_healthy(&self, input: &TimerInput) -> bool {
+        input.has_leader
+            && !input.is_sole_voter
+            && !is_leader_disconnected(input)
+            && self.quiet_for <= self.heartbeat_interval
+    }
+
     /// Decides what to do at `now`. `jitter` is a random number between 0 and 1.
     fn decide(&mut self, now: Duration, input: &TimerInput, jitter: f64) -> ElectionAction {
+        let has_new_activity = input.activity.count != self.last_activity_count;
         self.advance(now, input);
+        self.is_idle = has_new_activity && self.is_leader_healthy(input);
 
         if input.may_campaign
             && self.quiet_for >= self.campaign_timeout(input) + self.effective_campaign_delay(input)
@@ -301,51 +340,59 @@ pub(crate) async fn run(
     peer_logs: PeerLogs,
     heartbeat_interval: Duration,
     election_timeout: Duration,
+    coalescing_timer: CoalescingTimer,
     campaign_delay: impl Fn() -> Duration,
 ) {
     let started = Instant::now();
     let mut timer = ElectionTimer::new(heartbeat_interval, election_timeout, Duration::ZERO);
-    let mut ticks = interval(timer.tick_interval());
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let metrics = raft.server_metrics();
+    let mut roles = RoleWatcher::new(&raft);
+    let mut next_tick = started;
     let mut heartbeat_due = started;
 
     loop {
-        let was_paused = ticks.tick().await.elapsed() > heartbeat_interval;
-        if metrics.borrow_watched().state == ServerState::Leader {
-            if was_paused {
+        tokio::select! {
+            biased;
+            () = sleep_until(next_tick) => {}
+            () = leader_contact.wait_for_disruption(), if timer.is_idle => {}
+            changed = roles.changed() => if changed.is_err() { return },
+        }
+
+        if roles.borrow_and_update().state == ServerState::Leader {
+            if next_tick.elapsed() > heartbeat_interval {
                 // openraft suspends heartbeats while the leader lease is expired. After a pause of
                 // the process, the lease appears expired until the followers' waiting responses
                 // have been read, so allow one tick for that.
-                tokio::time::sleep(timer.tick_interval()).await;
+                sleep(timer.tick_interval()).await;
             }
-            // Heartbeats follow the clock, because a process that is short of CPU time misses most
-            // ticks.
             if Instant::now() >= heartbeat_due {
-                // Half a tick early, so that a slightly early tick does not postpone the next
-                // heartbeat by a whole one.
-                heartbeat_due = Instant::now() + heartbeat_interval - timer.tick_interval() / 2;
+                heartbeat_due = coalescing_timer.deadline(heartbeat_interval);
                 if raft.trigger().heartbeat().await.is_err() {
                     return;
                 }
             }
+            next_tick = heartbeat_due;
             continue;
         }
 
         let (input, vote) = {
-            let metrics = metrics.borrow_watched();
+            let metrics = roles.borrow_watched();
             (
-                timer_input(&metrics, leader_contact.activity(), campaign_delay()),
+                timer_input(&metrics, &leader_contact, campaign_delay()),
                 metrics.vote,
             )
         };
-        let Some(mut input) = input else { continue };
+        let Some(mut input) = input else {
+            next_tick = coalescing_timer.deadline(heartbeat_interval);
+            continue;
+        };
         // Do not campaign while another process may run as this member. A sole voter is exempt,
         // because it has no peers that could rule that out, or that it could mislead.
         input.may_campaign =
             peer_logs.may_campaign() && (input.is_sole_voter || !peer_logs.may_be_duplicate());
 
-        let has_stopped = match timer.decide(started.elapsed(), &input, rand::random()) {
+        let action = timer.decide(started.elapsed(), &input, rand::random());
+        next_tick = coalescing_timer.deadline(timer.next_tick_after());
+        let has_stopped = match action {
             ElectionAction::Wait => continue,
             ElectionAction::AbandonLeader => {
                 if is_leader_disconnected(&input) {
@@ -478,7 +525,7 @@ pub(crate) fn with_transfer_source(
 /// Returns `None` if this node must not campaign.
 fn timer_input(
     metrics: &RaftServerMetrics<TypeConfig>,
-    activity: LeaderActivity,
+    leader_contact: &LeaderContact,
     campaign_delay: Duration,
 ) -> Option<TimerInput> {
     let membership = metrics.membership_config.membership();
@@ -503,7 +550,8 @@ fn timer_input(
     Some(TimerInput {
         term: metrics.vote.leader_id.term,
         has_leader: leader.is_some(),
-        activity,
+        activity: leader_contact.activity(),
+        since_last_contact: leader_contact.since_last_contact(),
         campaign_rank: earlier_voters.count() as u32,
         is_sole_voter,
         is_candidate: metrics.state == ServerState::Candidate,
@@ -544,6 +592,7 @@ mod tests {
             term: 1,
             has_leader: true,
             activity,
+            since_last_contact: Duration::ZERO,
             campaign_rank: 0,
             is_sole_voter: false,
             is_candidate: false,
@@ -576,7 +625,7 @@ mod tests {
         let may_campaign = |committed| {
             timer_input(
                 &removed_node_metrics(committed),
-                LeaderActivity::default(),
+                &LeaderContact::new(),
                 Duration::ZERO,
             )
             .is_some()
@@ -655,6 +704,47 @@ mod tests {
             ElectionAction::Campaign
         );
         assert_eq!(timer.decide(TICK, &alone, JITTER), ElectionAction::Wait);
+    }
+
+    /// Runs the timer as `run` does, with heartbeats that end at `last_heartbeat`. Returns the
+    /// number of ticks until then, and how long after it the node campaigns.
+    fn campaign_after(last_heartbeat: Duration, disconnect: Option<Duration>) -> (u32, Duration) {
+        let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+        let mut input = follower();
+        let mut now = Duration::ZERO;
+        let mut ticks = 0;
+
+        loop {
+            let heartbeats_to_come = last_heartbeat.saturating_sub(now).as_millis().div_ceil(100);
+            let latest_heartbeat =
+                last_heartbeat.checked_sub(HEARTBEAT * heartbeats_to_come as u32);
+            input.activity.count = 1000 - heartbeats_to_come as u64;
+            input.since_last_contact = now - latest_heartbeat.unwrap_or_default();
+            input.activity.is_connected = disconnect.is_none_or(|at| now < at);
+            ticks += u32::from(now < last_heartbeat);
+            if timer.decide(now, &input, JITTER) == ElectionAction::Campaign {
+                return (ticks, now - last_heartbeat);
+            }
+
+            let next_tick = now + timer.next_tick_after();
+            let disruption = disconnect.filter(|at| timer.is_idle && *at > now);
+            now = disruption.map_or(next_tick, |at| at.min(next_tick));
+        }
+    }
+
+    #[test]
+    fn an_idle_timer_ticks_once_per_heartbeat_and_delays_no_election() {
+        let ms = Duration::from_millis;
+        for last_heartbeat in (1001..=1100).map(ms) {
+            let (ticks, delay) = campaign_after(last_heartbeat, None);
+            assert_eq!(ticks, 11);
+            assert!((ms(1100)..ms(1100) + TICK).contains(&delay), "{delay:?}");
+
+            for lifetime in (0..100).map(ms) {
+                let (_, delay) = campaign_after(last_heartbeat, Some(last_heartbeat + lifetime));
+                assert!((ms(175)..ms(175) + TICK).contains(&delay), "{delay:?}");
+            }
+        }
     }
 
     #[test]

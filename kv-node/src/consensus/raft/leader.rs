@@ -19,7 +19,7 @@ use openraft::{
     metrics::RaftServerMetrics,
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{Raft, roles::RoleWatcher};
 use crate::{
@@ -28,6 +28,7 @@ use crate::{
         peer::deadlines::PeerTimeouts,
     },
     format::types::{LogId, Member, StoredMembership, TypeConfig},
+    runtime::timer::CoalescingTimer,
 };
 
 /// A leader that transferred its leadership still works, unlike most leaders that are replaced. So
@@ -65,6 +66,8 @@ struct ContactState {
     /// When `committed` last rose.
     committed_at: Instant,
     distrust: Option<DistrustedLeader>,
+    /// Wakes the election timer, see [`LeaderContact::wait_for_disruption`].
+    disrupted: Arc<Notify>,
 }
 
 /// A leader whose signs of life do not count in elections for a while.
@@ -76,6 +79,12 @@ struct DistrustedLeader {
 }
 
 impl ContactState {
+    fn set_disconnected(&mut self) {
+        if std::mem::take(&mut self.activity.is_connected) {
+            self.disrupted.notify_one();
+        }
+    }
+
     fn active_distrust(&mut self) -> Option<&mut DistrustedLeader> {
         self.distrust
             .as_mut()
@@ -107,6 +116,7 @@ impl LeaderContact {
             committed: 0,
             committed_at: Instant::now(),
             distrust: None,
+            disrupted: Arc::default(),
         };
         LeaderContact(Arc::new(Mutex::new(state)))
     }
@@ -127,7 +137,7 @@ impl LeaderContact {
                 .is_some_and(|distrust| distrust.leader.term == term)
             {
                 // A distrusted leader counts as disconnected, whatever it sends.
-                state.activity.is_connected = false;
+                state.set_disconnected();
                 return;
             }
             state.activity = LeaderActivity {
@@ -143,13 +153,22 @@ impl LeaderContact {
     pub(crate) fn record_disconnect(&self, term: u64) {
         let mut state = self.0.lock();
         if term == state.activity.term {
-            state.activity.is_connected = false;
+            state.set_disconnected();
         }
     }
 
     /// Records that a candidate cannot have this node's vote, because its log is behind.
     pub(crate) fn record_rejected_candidate(&self) {
-        self.0.lock().activity.rejected_candidates += 1;
+        let mut state = self.0.lock();
+        state.activity.rejected_candidates += 1;
+        state.disrupted.notify_one();
+    }
+
+    /// Waits until the leader's connection is lost or a candidate is rejected, or returns at once
+    /// if that has happened since the last call. Only one task may wait.
+    pub(crate) async fn wait_for_disruption(&self) {
+        let disrupted = Arc::clone(&self.0.lock().disrupted);
+        disrupted.notified().await;
     }
 
     /// Treats a leader as if its connection were lost, for `duration`. The leader is only replaced
@@ -261,6 +280,7 @@ pub(crate) struct Leadership {
     remote_leader: Arc<Mutex<Option<RemoteLeader>>>,
     /// The faults that separate this node from its cluster, and so keep it from serving clients.
     serving: Arc<ServingState>,
+    timer: CoalescingTimer,
 }
 
 struct RemoteLeader {
@@ -285,6 +305,7 @@ impl Leadership {
             election_timeout,
             remote_leader: Arc::default(),
             serving: Arc::default(),
+            timer: CoalescingTimer::new(),
         }
     }
 
@@ -295,6 +316,11 @@ impl Leadership {
     /// The interval at which health is measured.
     pub(crate) fn tick_interval(&self) -> Duration {
         PeerTimeouts::from_election_timeout(self.election_timeout).tick()
+    }
+
+    /// The timer for the ticks, which all periodic tasks of this node share.
+    pub(crate) fn timer(&self) -> CoalescingTimer {
+        self.timer
     }
 
     /// A leader that is silent for longer is considered lost.

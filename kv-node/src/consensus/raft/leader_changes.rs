@@ -35,13 +35,15 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let has_working_leader = || leadership.has_leader() && !leadership.has_stalled_leader();
 
     loop {
-        tokio::time::sleep(check_interval - sample_gap).await;
-        // After a pause of the process, timers fire before the leader's messages are read. So each
-        // check takes two samples, and only fails if neither finds a working leader.
-        let had_leader = has_working_leader();
-        tokio::time::sleep(sample_gap).await;
-        leaderless_checks =
-            count_consecutive(leaderless_checks, !had_leader && !has_working_leader());
+        leadership.timer().sleep(check_interval).await;
+        // After a pause of the process, timers fire before the leader's messages are read. So a
+        // check only fails if a second sample finds no working leader either.
+        let mut has_leader = has_working_leader();
+        if !has_leader {
+            tokio::time::sleep(sample_gap).await;
+            has_leader = has_working_leader();
+        }
+        leaderless_checks = count_consecutive(leaderless_checks, !has_leader);
 
         let is_leaderless = leaderless_checks >= LEADERLESS_CHECKS;
         serving.leaderless.send_if_modified(|leaderless| {

@@ -59,7 +59,7 @@ fn next_alarm_change(
 /// Raises and clears this node's alarms.
 pub(crate) async fn run(node: Node) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        node.timer().sleep(CHECK_INTERVAL).await;
         let is_leader = node.inner.leadership.current() == Leader::Local;
         let alarms = node.alarms();
         if alarms.is_empty() && !(is_leader && node.is_out_of_space()) {

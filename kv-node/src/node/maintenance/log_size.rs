@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::{
     consensus::{peer::network::Network, raft::Raft},
     data_dir::quota::SpaceMonitor,
+    runtime::timer::CoalescingTimer,
 };
 
 /// How often the size of the log is checked.
@@ -47,11 +48,12 @@ pub(crate) async fn limit_log_size(
     space: SpaceMonitor,
     network: Network,
     bytes_max: u64,
+    timer: CoalescingTimer,
 ) {
     let mut followers = FollowerProgress::default();
     let mut purge_boundary = PurgeBoundary::default();
     loop {
-        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+        timer.sleep(LOG_CHECK_INTERVAL).await;
         let is_disk_low = space.is_disk_low();
         network.snapshot_transfers().set_disk_low(is_disk_low);
         followers.update(match_indexes(&raft), Instant::now());

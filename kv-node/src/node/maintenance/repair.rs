@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// Interval at which the store is polled for new damage.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest pause between two attempts at the same damage.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Bytes verified in one step of a search for damage. Each step is followed by a pause as long as
@@ -207,7 +207,7 @@ impl Repairer {
                 self.node.inner.restart_reason.get_or_init(|| reason);
                 return;
             }
-            sleep(POLL_INTERVAL).await;
+            self.node.timer().sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -276,7 +276,7 @@ impl Repairer {
     async fn run_damage_searches(&self) -> Infallible {
         let store = self.node.store();
         loop {
-            sleep(POLL_INTERVAL).await;
+            self.node.timer().sleep(POLL_INTERVAL).await;
             if !repair::needs_damage_scan(store) {
                 continue;
             }

@@ -11,7 +11,7 @@ use kv_store::{
 };
 use tokio::time::Instant;
 
-use crate::runtime::blocking::spawn_blocking;
+use crate::runtime::{blocking::spawn_blocking, timer::CoalescingTimer};
 
 /// The pause after a slice is this many times as long as the slice, which leaves most of the time
 /// to requests.
@@ -23,20 +23,23 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Removes compacted revisions and saves the index, one slice at a time.
-pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
+pub(crate) async fn sweep(store: Store, quota_bytes: u64, timer: CoalescingTimer) {
     loop {
         let store = store.clone();
         let started_at = Instant::now();
-        let pause = match spawn_blocking(move || sweep_slice(&store, quota_bytes)).await {
-            Ok(Ok(has_more_work)) if has_more_work => pause_after_slice(started_at.elapsed()),
-            Ok(Ok(_)) => SWEEP_INTERVAL,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot free compacted revisions yet");
-                SWEEP_INTERVAL
-            }
-            Err(_) => return,
+        let Ok(result) = spawn_blocking(move || sweep_slice(&store, quota_bytes)).await else {
+            return;
         };
-        tokio::time::sleep(pause).await;
+        let has_more_work = result.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot free compacted revisions yet");
+            false
+        });
+
+        if has_more_work {
+            tokio::time::sleep(pause_after_slice(started_at.elapsed())).await;
+        } else {
+            timer.sleep(SWEEP_INTERVAL).await;
+        }
     }
 }
 

@@ -6,14 +6,23 @@ use std::time::Duration;
 use kv_store::Store;
 use kv_wal::Wal;
 
-use crate::consensus::{peer::network::Network, raft::Raft};
+use crate::{
+    consensus::{peer::network::Network, raft::Raft},
+    runtime::timer::CoalescingTimer,
+};
 
 /// How often the log is asked for such entries. Waiting for a change would wake this task at every
 /// write.
 const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until Raft stops.
-pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
+pub(crate) async fn run(
+    raft: Raft,
+    wal: Wal,
+    store: Store,
+    network: Network,
+    timer: CoalescingTimer,
+) {
     // A watch channel with the log indexes that this task shares with replication.
     let shared_indexes = network.log_extent();
     let applied_index = store.applied().map_or(0, |point| point.index);
@@ -25,7 +34,7 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
     });
 
     loop {
-        tokio::time::sleep(UNREADABLE_CHECK_INTERVAL).await;
+        timer.sleep(UNREADABLE_CHECK_INTERVAL).await;
         let purged_index = wal.purged().map(|position| position.index);
         let last_unreadable_index = shared_indexes.borrow().unreadable_upto;
         // Purge nothing while the store is damaged: it cannot provide a snapshot, and may need the

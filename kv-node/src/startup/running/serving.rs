@@ -252,6 +252,7 @@ impl Running {
                 inner.peer_logs.clone(),
                 heartbeat_interval,
                 election_timeout,
+                node.timer(),
                 move || leader_transfer.campaign_delay(),
             ),
         );
@@ -275,7 +276,10 @@ impl Running {
         tasks::spawn(
             node,
             "disk-space",
-            inner.space.clone().run(dir, deps.free_bytes.clone()),
+            inner
+                .space
+                .clone()
+                .run(dir, deps.free_bytes.clone(), node.timer()),
         );
         tasks::spawn(node, "alarms", alarms::run(node.clone()));
         tasks::spawn(
@@ -367,7 +371,7 @@ impl Running {
         tasks::spawn(
             node,
             "sweep",
-            sweep::sweep(inner.store.clone(), inner.space.quota_bytes()),
+            sweep::sweep(inner.store.clone(), inner.space.quota_bytes(), node.timer()),
         );
 
         tasks::spawn(
@@ -380,6 +384,7 @@ impl Running {
                 inner.space.clone(),
                 deps.network.clone(),
                 self.settings.log_bytes_max,
+                node.timer(),
             ),
         );
         tasks::spawn(
@@ -390,6 +395,7 @@ impl Running {
                 inner.wal.clone(),
                 inner.store.clone(),
                 deps.network.clone(),
+                node.timer(),
             ),
         );
     }
