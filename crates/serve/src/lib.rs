@@ -93,6 +93,7 @@ pub mod internals {
         observer::RejectionCallback,
         shutdown::shutdown_deadline,
         startup_gate::{GateAction, GatePolicy, StartupGate},
+        write_batching::{BatchingStream, YieldState},
     };
 }
 
@@ -206,8 +207,14 @@ impl Port {
     {
         let make_service = move |sender| -> BoxService {
             let service = make_service(sender);
-            // An async block would contain the future twice (rust-lang/rust#62958).
-            Box::new(move |request| Box::pin(service(request).map(box_response_body)))
+            Box::new(move |request| {
+                // Allocating first lets the compiler build the future in place, instead of copying
+                // kilobytes from the stack.
+                let memory = Box::new_uninit();
+                // An async block would contain the future twice (rust-lang/rust#62958).
+                let response = Box::write(memory, service(request).map(box_response_body));
+                Box::into_pin(response)
+            })
         };
         self.serve_boxed(listener.into(), Arc::new(make_service))
             .await
@@ -394,7 +401,9 @@ impl Port {
             return Ok(Some((Box::new(stream), sender)));
         };
 
-        match self.stop.run_until_cancelled(tls.accept(stream)).await {
+        // Boxed, because every connection would otherwise keep room for this future.
+        let accept = Box::pin(tls.accept(stream));
+        match self.stop.run_until_cancelled(accept).await {
             None => Ok(None),
             Some(Ok((stream, certificate))) => {
                 sender.certificate = certificate;
@@ -426,7 +435,8 @@ impl Port {
         };
 
         if stream.is_http2 {
-            self.serve_http2(stream, connection, service).await
+            // Boxed, because the future is several times as large as that of HTTP/1.1.
+            Box::pin(self.serve_http2(stream, connection, service)).await
         } else {
             self.serve_http1(stream, connection, service).await
         }
@@ -542,7 +552,10 @@ impl Port {
         // `AuthorityRewriter` replaces an invalid `:authority`, which some of etcd's clients send.
         // `BatchingStream` yields to other tasks, so that their responses are sent together.
         // `poll_connection` does not poll the connection during such a yield.
-        let stream = BatchingStream::new(AuthorityRewriter::new(stream), connection.clone());
+        let requests = connection.clone();
+        let stream = BatchingStream::new(AuthorityRewriter::new(stream), move || {
+            requests.has_concurrent_requests()
+        });
         let yield_state = stream.yield_state();
         let service = service_fn(move |request| {
             handle_request(&connection, &service, request, ResponseBody::wrap_response)

@@ -14,12 +14,13 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     sync::oneshot,
 };
 
 /// How long a client may take to close its connection.
 const LINGER_MAX: Duration = Duration::from_secs(1);
+const DISCARD_BUFFER_BYTES: usize = 8 << 10;
 
 /// A stream that is returned to its owner when this value is dropped.
 pub(crate) struct LentStream<T> {
@@ -47,12 +48,16 @@ pub(crate) async fn linger<T: AsyncRead + Unpin>(stream_receiver: oneshot::Recei
 
 /// Reads and discards input until the client closes the connection, or [`LINGER_MAX`] has passed.
 pub(crate) async fn discard_input(mut stream: impl AsyncRead + Unpin) {
-    // The result does not matter: nothing more can be done for the client.
-    let _ = tokio::time::timeout(
-        LINGER_MAX,
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()),
-    )
-    .await;
+    // Most clients send nothing, so the buffer is left uninitialized.
+    let mut discarded = Vec::with_capacity(DISCARD_BUFFER_BYTES);
+    let until_closed = async {
+        while let Ok(1..) = stream.read_buf(&mut discarded).await {
+            discarded.clear();
+        }
+    };
+
+    // After the timeout, nothing more can be done for the client.
+    let _ = tokio::time::timeout(LINGER_MAX, until_closed).await;
 }
 
 impl<T> Drop for LentStream<T> {

@@ -27,7 +27,7 @@ use crate::{
     frames,
     linger::discard_input,
     response::HTTP1_TOO_MANY_CONNECTIONS,
-    sniff::{PREFACE, SniffedStream, sniff},
+    sniff::{SniffedStream, sniff},
 };
 
 /// How long a client above the limit may take for each step, such as the TLS handshake.
@@ -55,12 +55,12 @@ pub(crate) async fn admit_or_refuse(
         .ok()
         .transpose()?;
     // A client that has not sent the preface of HTTP/2 in time is treated as an HTTP/1.1 client.
-    if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
+    let http2 = sniffed.filter(|sniffed| sniffed.is_http2);
+    let Some(mut received) = http2.map(SniffedStream::into_unread) else {
         respond_and_close(stream, HTTP1_TOO_MANY_CONNECTIONS).await?;
         return Ok(None);
-    }
+    };
 
-    let mut received = PREFACE.to_vec();
     tokio::select! {
         biased;
         result = read_until(&mut stream, &mut received, frames::is_from_quorate) => {

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 pub(crate) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The size of the first read. Most HTTP/1 requests fit, and then need no second system call.
+const FIRST_READ_BYTES: usize = 2 << 10;
 
 /// A stream whose first bytes have already been read.
 #[derive(Debug)]
@@ -26,19 +28,18 @@ pub(crate) struct SniffedStream<T> {
 /// # Errors
 /// Those of the stream, or `UnexpectedEof` if it ends before any data arrives.
 pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<SniffedStream<T>> {
-    let mut head = [0; PREFACE.len()];
-    let mut len = 0;
-    while len < head.len() && head[..len] == PREFACE[..len] {
-        match stream.read(&mut head[len..]).await? {
-            0 if len == 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+    let mut head = Vec::with_capacity(FIRST_READ_BYTES);
+    while head.len() < PREFACE.len() && PREFACE.starts_with(&head) {
+        match stream.read_buf(&mut head).await? {
+            0 if head.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
             0 => break,
-            n => len += n,
+            _ => {}
         }
     }
 
     Ok(SniffedStream {
-        is_http2: head == PREFACE,
-        unread: Bytes::copy_from_slice(&head[..len]),
+        is_http2: head.starts_with(&PREFACE),
+        unread: head.into(),
         stream,
     })
 }
@@ -51,6 +52,11 @@ impl<T> SniffedStream<T> {
             unread,
             stream,
         }
+    }
+
+    /// The bytes that have been read from the inner stream, and not yet from this one.
+    pub(crate) fn into_unread(self) -> Vec<u8> {
+        self.unread.into()
     }
 
     /// Puts back bytes that have been read.

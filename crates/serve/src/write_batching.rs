@@ -1,4 +1,5 @@
-//! Sends responses together that are ready at the same time.
+//! Sends the HTTP/2 messages together that are ready at the same time: the responses of a server,
+//! or the requests that the balancer forwards.
 //!
 //! Nodes process requests in batches, so many requests of a connection complete at once. But tokio
 //! runs the most recently woken task next: the first response wakes the connection, which would
@@ -27,7 +28,7 @@ use tokio::{
     task::yield_now,
 };
 
-use crate::{authority::PAYLOAD_BYTES_MAX, clients::Connection};
+use crate::authority::PAYLOAD_BYTES_MAX;
 
 /// Data beyond this is sent without waiting for more.
 const BUFFER_FULL_BYTES: usize = 64 << 10;
@@ -40,9 +41,9 @@ const RETAINED_CAPACITY_BYTES: usize = 4 << 10;
 ///
 /// It does not support vectored writes. If it did, h2 would flush it after each frame of
 /// 256 bytes or more, instead of 1 KiB.
-pub(crate) struct BatchingStream<T> {
+pub struct BatchingStream<T> {
     stream: T,
-    connection: Arc<Connection>,
+    has_concurrent_requests: Box<dyn Fn() -> bool + Send>,
     buffer: Vec<u8>,
     /// How much of the data has been sent.
     sent_bytes: usize,
@@ -55,7 +56,7 @@ pub(crate) struct BatchingStream<T> {
 
 /// Pauses a connection until all tasks that are ready now have run.
 #[derive(Default)]
-pub(crate) struct YieldState {
+pub struct YieldState {
     is_yielding: AtomicBool,
     /// Whether the last flush kept its data in the buffer, so that another flush must follow.
     needs_flush: AtomicBool,
@@ -71,7 +72,7 @@ impl YieldState {
     }
 
     /// Polls the connection, unless it is yielding. The end of the yield wakes the connection.
-    pub(crate) fn poll_connection<F: Future>(
+    pub fn poll_connection<F: Future>(
         &self,
         mut connection: Pin<&mut F>,
         context: &mut Context<'_>,
@@ -109,10 +110,14 @@ impl Wake for YieldState {
 }
 
 impl<T> BatchingStream<T> {
-    pub(crate) fn new(stream: T, connection: Arc<Connection>) -> BatchingStream<T> {
+    /// Wraps the stream of a connection, which must be polled with [`YieldState::poll_connection`].
+    pub fn new(
+        stream: T,
+        has_concurrent_requests: impl Fn() -> bool + Send + 'static,
+    ) -> BatchingStream<T> {
         BatchingStream {
             stream,
-            connection,
+            has_concurrent_requests: Box::new(has_concurrent_requests),
             buffer: Vec::new(),
             sent_bytes: 0,
             unflushed_bytes: 0,
@@ -122,7 +127,7 @@ impl<T> BatchingStream<T> {
     }
 
     /// The state that tells when the connection is yielding, and need not be polled.
-    pub(crate) fn yield_state(&self) -> Arc<YieldState> {
+    pub fn yield_state(&self) -> Arc<YieldState> {
         self.yield_state.clone()
     }
 
@@ -140,7 +145,7 @@ impl<T> BatchingStream<T> {
     /// their responses. With a full buffer, a long response would otherwise keep the thread until
     /// the socket is full, and requests on other connections would not even be noticed.
     fn should_yield(&self) -> bool {
-        self.buffer.len() >= BUFFER_FULL_BYTES || self.connection.has_concurrent_requests()
+        self.buffer.len() >= BUFFER_FULL_BYTES || (self.has_concurrent_requests)()
     }
 }
 
@@ -218,7 +223,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for BatchingStream<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::poll_fn, net::IpAddr};
+    use std::future::poll_fn;
 
     use parking_lot::Mutex;
     use tokio::{
@@ -227,13 +232,9 @@ mod tests {
     };
 
     use super::*;
-    use crate::Clients;
 
-    fn new_connection() -> Arc<Connection> {
-        let (connections_max, requests_max) = (1, 100);
-        let clients = Clients::new(connections_max, requests_max);
-        clients.connect(IpAddr::from([127, 0, 0, 1])).unwrap()
-    }
+    const ONE_REQUEST: fn() -> bool = || false;
+    const CONCURRENT_REQUESTS: fn() -> bool = || true;
 
     /// Records each write.
     #[derive(Clone, Default)]
@@ -261,7 +262,7 @@ mod tests {
     }
 
     /// Returns the writes that occur when four requests of a connection complete at once.
-    async fn record_concurrent_responses(connection: Arc<Connection>) -> Vec<String> {
+    async fn record_concurrent_responses(has_concurrent_requests: fn() -> bool) -> Vec<String> {
         let (responses, mut ready) = mpsc::channel(4);
         let (complete, _) = broadcast::channel::<()>(1);
         for _ in 0..4 {
@@ -275,7 +276,7 @@ mod tests {
         drop(responses);
 
         let recorder = RecordingWriter::default();
-        let mut stream = BatchingStream::new(recorder.clone(), connection);
+        let mut stream = BatchingStream::new(recorder.clone(), has_concurrent_requests);
         let send_task = tokio::spawn(poll_fn(move |context| {
             loop {
                 match ready.poll_recv(context) {
@@ -309,7 +310,7 @@ mod tests {
     #[tokio::test]
     async fn other_tasks_run_between_the_parts_of_a_long_response() {
         let recorder = RecordingWriter::default();
-        let mut stream = BatchingStream::new(recorder.clone(), new_connection());
+        let mut stream = BatchingStream::new(recorder.clone(), ONE_REQUEST);
 
         for _ in 0..2 {
             let mut other = recorder.clone();
@@ -325,19 +326,17 @@ mod tests {
     // With one worker thread, the most recently woken task runs next, as in a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn responses_that_are_ready_together_are_sent_together() {
-        let busy = new_connection();
-        let _requests = [busy.begin_request().unwrap(), busy.begin_request().unwrap()];
         assert_eq!(
-            record_concurrent_responses(busy).await,
+            record_concurrent_responses(CONCURRENT_REQUESTS).await,
             ["response ".repeat(4)]
         );
-        assert!(record_concurrent_responses(new_connection()).await.len() > 1);
+        assert!(record_concurrent_responses(ONE_REQUEST).await.len() > 1);
     }
 
     #[tokio::test]
     async fn large_frames_are_sent_together() {
         let recorder = RecordingWriter::default();
-        let mut stream = BatchingStream::new(recorder.clone(), new_connection());
+        let mut stream = BatchingStream::new(recorder.clone(), ONE_REQUEST);
         let yield_state = stream.yield_state();
         let mut frames = 10;
         let mut http = pin!(poll_fn(|context| {
@@ -377,11 +376,9 @@ mod tests {
             .map(|index| index as u8)
             .collect();
         let expected = data.clone();
-        let busy = new_connection();
-        let _requests = [busy.begin_request().unwrap(), busy.begin_request().unwrap()];
 
         let send_task = async move {
-            let mut stream = BatchingStream::new(server, busy);
+            let mut stream = BatchingStream::new(server, CONCURRENT_REQUESTS);
             for piece in data.chunks(10_000) {
                 stream.write_all(piece).await.unwrap();
                 stream.flush().await.unwrap();
