@@ -167,8 +167,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 1024, env = "QUORATE_MAX_IN_FLIGHT_PER_ROUTE",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_in_flight_per_route: u32,
-    /// HTTP/2 connections to each storage node. Writes and streams of etcd's clients get as many
-    /// again.
+    /// HTTP/2 connections to each storage node under load. Writes and streams of etcd's clients get
+    /// as many again.
     #[arg(long, value_name = "N", default_value_t = 2, env = "QUORATE_NODE_CONNECTIONS",
         value_parser = clap::value_parser!(u32).range(1..=64))]
     pub node_connections: u32,

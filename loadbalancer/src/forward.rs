@@ -11,6 +11,7 @@
 //! `BackendLease` is a slot for one request at a backend. `ProxyError::Full` means that there is no
 //! free slot, and `ProxyError::Broken` that the connection broke after the request was sent.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -70,7 +71,7 @@ pub(crate) fn reject_unsupported(
 /// Tries one backend after the other. `last_attempt` is set even if the result is an error.
 pub(crate) async fn deliver(
     pool: &Pool,
-    request: ClientRequest<'_>,
+    request: &mut ClientRequest<'_>,
     last_attempt: &mut Option<LastAttempt>,
 ) -> Result<Response<ProxyBody>, ProxyError> {
     let mut delivery = Delivery {
@@ -101,12 +102,12 @@ pub(crate) async fn deliver(
 type AttemptResult = Result<Option<Response<ProxyBody>>, ProxyError>;
 
 /// The state of a request across its attempts.
-struct Delivery<'a> {
+struct Delivery<'a, 'request> {
     pool: &'a Pool,
     picker: BackendPicker<'a>,
     /// Counts the request towards its client's share of the pool's limit.
     share: Option<ShareGuard>,
-    request: ClientRequest<'a>,
+    request: &'a mut ClientRequest<'request>,
     last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds. It begins as `NotExecuted`. Once it is
     /// `Broken`, it must stay so, because the request may have been executed.
@@ -116,7 +117,7 @@ struct Delivery<'a> {
     executions: usize,
 }
 
-impl Delivery<'_> {
+impl Delivery<'_, '_> {
     /// Tries each backend at most once.
     async fn try_backends(&mut self) -> AttemptResult {
         let mut failed_backend: Option<Arc<Backend>> = None;
@@ -193,26 +194,31 @@ impl Delivery<'_> {
         let may_abandon = self.may_execute_again()
             && !self.request.is_grpc
             && backend.answers_checks_while_busy();
+        let is_open_ended = self.request.is_open_ended;
 
-        let result = tokio::select! {
-            biased;
-            result = self.request.send(backend, body) => result,
-            () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(UpstreamError::Frozen),
-            () = stream_shutdown.cancelled(), if self.request.is_open_ended => return Err(ProxyError::Broken),
+        let result = {
+            // Pinned here, because `select!` would copy this large future twice.
+            let response = pin!(self.request.send(backend, body));
+            tokio::select! {
+                biased;
+                result = response => result,
+                () = wait_until_replaceable(backend, &self.picker), if may_abandon => Err(UpstreamError::Frozen),
+                () = stream_shutdown.cancelled(), if is_open_ended => return Err(ProxyError::Broken),
+            }
         };
         let response = match result {
             Ok(response) => response,
             Err(failure) => return self.handle_failure(backend, &failure),
         };
 
-        outcome::record_response(self.pool, backend, &self.request, response.status());
+        outcome::record_response(self.pool, backend, self.request, response.status());
         if self.should_retry(&response) {
             return Ok(None);
         }
 
         Ok(Some(into_client_response(
             response,
-            &self.request,
+            self.request,
             lease,
             self.share.take(),
         )))
@@ -228,7 +234,7 @@ impl Delivery<'_> {
             )));
         }
 
-        outcome::record_failure(self.pool, backend, &self.request, failure);
+        outcome::record_failure(self.pool, backend, self.request, failure);
         let is_aborted = self.request.replay_buffer.progress() == UploadProgress::Aborted;
         // Over HTTP/1, the body may be malformed while the client still waits for a response. Over
         // HTTP/2, an aborted body means that the stream has been reset.

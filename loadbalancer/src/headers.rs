@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, Method, Request, Uri, Version};
 
-use crate::client_info::ClientInfo;
+use crate::client_info::{ClientInfo, FORWARDED_FOR};
 
 pub(crate) const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -55,15 +55,23 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
             headers.remove(CONTENT_LENGTH);
         }
         if name == CONNECTION {
-            let listed: Vec<HeaderName> = comma_separated_values(headers, &CONNECTION)
-                .filter_map(|token| token.parse().ok())
-                .collect();
+            let listed: Vec<HeaderName> = connection_options(headers).collect();
             for name in listed {
                 headers.remove(name);
             }
         }
         headers.remove(name);
     }
+}
+
+/// The headers of a message that its `Connection` lists, except for `Keep-Alive`, which is removed
+/// in any case. The usual values `keep-alive` and `close` therefore cost no allocation.
+fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = HeaderName> {
+    comma_separated_values(headers, &CONNECTION)
+        .filter(|option| {
+            !option.eq_ignore_ascii_case("keep-alive") && headers.contains_key(*option)
+        })
+        .filter_map(|option| option.parse().ok())
 }
 
 /// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and
@@ -239,7 +247,7 @@ impl ForwardedRequest<'_> {
         // has rejected them.
         let mut headers = self.parts.headers.clone();
         headers.remove(HOST);
-        headers.insert("x-forwarded-for", self.client.forwarded_for());
+        headers.insert(FORWARDED_FOR, self.client.forwarded_for());
         self.build_head(Version::HTTP_2, url, headers)
     }
 
@@ -286,12 +294,7 @@ impl ForwardedRequest<'_> {
     /// The headers that are the same for HTTP/1.1 and HTTP/2.
     fn common_headers(self, host: &HeaderValue) -> HeaderMap {
         let original = &self.parts.headers;
-        // `keep-alive` is removed in any case. Leaving it out keeps this set empty for most
-        // requests.
-        let connection_options: HashSet<HeaderName> = comma_separated_values(original, &CONNECTION)
-            .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
-            .filter_map(|option| option.parse().ok())
-            .collect();
+        let connection_options: HashSet<HeaderName> = connection_options(original).collect();
 
         // Leave room for the headers that are added.
         let mut headers = HeaderMap::with_capacity(original.len() + 4);

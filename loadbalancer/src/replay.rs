@@ -4,7 +4,7 @@
 //! [`REPLAY_BYTES_MAX`]. Large ones share their bytes instead of copying them. If an attempt fails
 //! without being executed, the next one starts with the buffered parts and continues with the rest.
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
@@ -151,9 +151,8 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
     pub(crate) async fn with_idle_timeout<F: Future>(
         &self,
         limit: Duration,
-        future: F,
+        mut future: Pin<&mut F>,
     ) -> Option<F::Output> {
-        let mut future = pin!(future);
         let mut idle_since = Instant::now();
         loop {
             if let Ok(output) = timeout_at(idle_since + limit, &mut future).await {

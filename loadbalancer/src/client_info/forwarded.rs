@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName};
 use super::trusted::parse_ip;
 
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
-pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(super) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");

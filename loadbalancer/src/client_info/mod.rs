@@ -11,9 +11,8 @@ use std::net::IpAddr;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use forwarded::{
-    FORWARDED, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO, ForwardedHeaders, REAL_IP,
-};
+pub(crate) use forwarded::FORWARDED_FOR;
+use forwarded::{FORWARDED, FORWARDED_HOST, FORWARDED_PROTO, ForwardedHeaders, REAL_IP};
 pub use trusted::{AddressRange, InvalidRange};
 
 const FORWARDED_PREFIX: &str = "x-forwarded-";

@@ -62,10 +62,14 @@ impl<'a> ClientRequest<'a> {
         stream_shutdown: &'a CancellationToken,
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
-        let rpc = method_of_path(parts.uri.path());
+        let rpc = if is_for_node {
+            method_of_path(parts.uri.path())
+        } else {
+            None
+        };
         let is_repeatable_rpc = parts.method == Method::POST
             && rpc.is_some_and(|rpc| retry_rule(rpc).is_safe_to_repeat);
-        let is_read_rpc = is_for_node && is_repeatable_rpc && !rpc.is_some_and(is_open_ended);
+        let is_read_rpc = is_repeatable_rpc && !rpc.is_some_and(is_open_ended);
         let is_read_only =
             matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS) || is_read_rpc;
         let allows_resend = if is_for_node {
@@ -88,9 +92,7 @@ impl<'a> ClientRequest<'a> {
             is_idempotent: is_read_only || allows_resend,
             // Unlike `is_open_ended`, this also covers the `Watch` of gRPC's health service.
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
-            hold: rpc
-                .filter(|_| is_for_node)
-                .and_then(|rpc| CallHold::start(rpc, &parts.headers)),
+            hold: rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers)),
             may_have_executed_before_reconnect: false,
             response_timeout: pool.response_timeout(),
         }
@@ -297,11 +299,10 @@ impl<'a> ClientRequest<'a> {
         let timeout = self
             .response_timeout
             .unwrap_or(backend.http2.limits.response_timeout);
-        let response = Box::pin(
-            self.replay_buffer
-                .with_idle_timeout(timeout, pending_response),
-        )
-        .await;
+        let response = self
+            .replay_buffer
+            .with_idle_timeout(timeout, Box::pin(pending_response).as_mut())
+            .await;
         let mut response = response.ok_or(UpstreamError::Timeout(timeout))??;
 
         headers::strip_hop_by_hop(response.headers_mut());

@@ -312,11 +312,11 @@ impl Proxy {
         }
 
         let body = ReplayBuffer::new(body, parts.version);
-        let request = ClientRequest::new(pool, parts, client, &body, format, &self.stream_shutdown);
-        let is_read_only = request.is_read_only;
+        let mut request =
+            ClientRequest::new(pool, parts, client, &body, format, &self.stream_shutdown);
         // `deliver` describes its last attempt here, for the access log.
         let mut last_attempt = None;
-        let mut response = match deliver(pool, request, &mut last_attempt).await {
+        let mut response = match deliver(pool, &mut request, &mut last_attempt).await {
             Ok(mut response) => {
                 let elapsed = started.elapsed();
                 pool.totals.duration.observe(elapsed);
@@ -332,7 +332,7 @@ impl Proxy {
                 if let Some(slot) = slot {
                     slot.handle_error(error);
                 }
-                pool.totals.count_error(error, is_read_only);
+                pool.totals.count_error(error, request.is_read_only);
                 Box::pin(self.delivery_error_response(error, parts, &body, format))
                     .await
                     .map(RecordingBody::passthrough)

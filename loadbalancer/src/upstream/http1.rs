@@ -1,6 +1,7 @@
 //! HTTP/1.1 connections to a backend, with hyper's client. Idle ones are reused, starting with the
 //! most recently used.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -110,10 +111,10 @@ impl Http1Pool {
         let limit = timeout.unwrap_or(self.limits.response_timeout);
         let sent_at = Instant::now();
         // The timeout restarts with each new part of the body, so a slow upload does not time out.
-        let response = match replay
-            .with_idle_timeout(limit, connection.sender.try_send_request(request))
-            .await
-        {
+        let result = replay
+            .with_idle_timeout(limit, pin!(connection.sender.try_send_request(request)))
+            .await;
+        let response = match result {
             Some(Ok(response)) => response,
             Some(Err(error)) => {
                 let upload_interrupted = has_body && connection.write_failed.load(Relaxed);
@@ -204,10 +205,10 @@ impl Http1Connection {
         let replay = replay.clone();
         Some(async move {
             let limit = self.pool.limits.response_timeout;
-            if let Some(Ok(())) = replay
-                .with_idle_timeout(limit, self.connection.sender.ready())
-                .await
-            {
+            let readiness = replay
+                .with_idle_timeout(limit, pin!(self.connection.sender.ready()))
+                .await;
+            if let Some(Ok(())) = readiness {
                 self.return_to_pool();
             }
         })

@@ -6,6 +6,7 @@
 //! window for responses, and nodes set the one for requests in `kv_serve`. Another connection is
 //! opened when all have reached the backend's limit of concurrent streams.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
+use kv_serve::internals::BatchingStream;
 use kv_tls::{Alpn, heard as notify_on_first_byte};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -31,6 +33,9 @@ const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const STREAMS_MAX: usize = 4096;
 const _: () =
     assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
+/// A connection to a node takes this many concurrent streams before another one is used. Requests
+/// on one connection share system calls, in the balancer and in the node.
+const NODE_STREAMS_BEFORE_SPREADING: usize = 64;
 /// Requests per connection to a web server, as in nginx. If Hypercorn gets more than this, it
 /// closes the connection with all requests in progress.
 const WEB_REQUESTS_MAX: usize = 1000;
@@ -228,7 +233,7 @@ impl Http2Pool {
             if must_be_new {
                 self.reuse_opened_after(requested_at)
             } else {
-                self.reuse_least_loaded()
+                self.reuse_open()
             }
         };
         if let Some(connection) = try_reuse() {
@@ -270,8 +275,9 @@ impl Http2Pool {
             .then(|| newest.reserve_stream(may_be_closed_if_idle))
     }
 
-    /// The connection with the fewest streams. `None` if a new one should be opened instead.
-    fn reuse_least_loaded(&self) -> Option<Http2Connection> {
+    /// The first lightly loaded connection, or else the one with the fewest streams. `None` if a
+    /// new one should be opened instead.
+    fn reuse_open(&self) -> Option<Http2Connection> {
         let target_count = self.limits.http2_connections.max(1);
         // Web servers close idle connections soon, and not all of them send GOAWAY first.
         let may_be_closed_if_idle = self.dialer.protocol == Protocol::Http2;
@@ -284,15 +290,27 @@ impl Http2Pool {
 
         loop {
             let count = connections.len();
-            let index = (0..count).min_by_key(|index| connections[*index].streams())?;
+            let index = connections
+                .iter()
+                .position(|pooled| self.is_lightly_loaded(pooled))
+                .or_else(|| (0..count).min_by_key(|index| connections[*index].streams()))?;
             let pooled = &mut connections[index];
             if pooled.accepts_requests() {
-                // Requests share a connection only once the pool has its target size.
-                let should_reuse =
-                    pooled.streams() == 0 || (count >= target_count && pooled.has_capacity());
+                // Requests share a busy connection only once the pool has its target size.
+                let should_reuse = self.is_lightly_loaded(pooled)
+                    || (count >= target_count && pooled.has_capacity());
                 return should_reuse.then(|| pooled.reserve_stream(may_be_closed_if_idle));
             }
             connections.remove(index);
+        }
+    }
+
+    /// Whether a connection gets the next request, however few streams the others have.
+    fn is_lightly_loaded(&self, pooled: &PooledConnection) -> bool {
+        let is_node = self.dialer.protocol == Protocol::Http;
+        match pooled.streams() {
+            0 => true,
+            streams => is_node && streams < NODE_STREAMS_BEFORE_SPREADING && pooled.has_capacity(),
         }
     }
 
@@ -305,6 +323,9 @@ impl Http2Pool {
         let stream = InspectReader::new(stream, move |_| {
             reader_state.has_received.store(true, Relaxed)
         });
+        let writer_state = Arc::clone(&state);
+        let stream = BatchingStream::new(stream, move || writer_state.streams.load(Relaxed) > 1);
+        let yield_state = stream.yield_state();
         let (sender, mut connection) = timeout(connect_timeout, client_builder().handshake(stream))
             .await
             .map_err(|_| ConnectError::Timeout(connect_timeout))?
@@ -316,14 +337,17 @@ impl Http2Pool {
         let task_state = Arc::clone(&state);
         let probe_requested = Arc::clone(&self.probe_requested);
         kv_process::spawn(async move {
-            tokio::select! {
-                // What has arrived is read before a ping can time out.
-                biased;
-                result = connection => tracing::debug!(%backend, ?result, "connection ended"),
-                () = pings.ping_until_unresponsive(ping, &task_state, &probe_requested) => {
-                    tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
+            let mut until_closed = pin!(async {
+                tokio::select! {
+                    // What has arrived is read before a ping can time out.
+                    biased;
+                    result = connection => tracing::debug!(%backend, ?result, "connection ended"),
+                    () = pings.ping_until_unresponsive(ping, &task_state, &probe_requested) => {
+                        tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
+                    }
                 }
-            }
+            });
+            poll_fn(|context| yield_state.poll_connection(until_closed.as_mut(), context)).await;
             task_state.has_ended.store(true, Relaxed);
         });
 

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
 use kv_proto::Method;
@@ -265,6 +267,36 @@ async fn nodes_at_their_connection_limit_are_reported_as_overloaded_to_our_clien
     // The Go client would not repeat a write after that error.
     let error = call(&fixture, Method::Put, &[GO_CLIENT, ("grpc-timeout", "20m")]).await;
     assert_eq!(error, NO_CONNECTION);
+}
+
+#[tokio::test]
+async fn calls_share_one_connection_to_a_node_until_it_is_busy() {
+    let node = TestBackend::start(|request| async move {
+        if request.uri().path() == Method::Put.path() {
+            std::future::pending().await
+        }
+        grpc_ok(request.into_body().collect().await.unwrap().to_bytes())
+    })
+    .await;
+    let fixture = Fixture::start(test_config()).await;
+    fixture.resolver.set("nodes", [node.addr]);
+    fixture.wait_until_usable(Kind::Node, 1).await;
+
+    let mut calls = FuturesUnordered::new();
+    for (call_count, connections) in [(64, 1), (65, 2), (200, 2)] {
+        while calls.len() < call_count {
+            calls.push(call(&fixture, Method::Put, &[PYTHON_CLIENT]));
+        }
+        tokio::select! {
+            response = calls.next() => panic!("{response:?}"),
+            () = fixture.wait_until(Kind::Node, "the node has all calls", |_| {
+                node.request_count() == call_count
+            }) => {}
+        }
+
+        let backend = fixture.backend(Kind::Node, node.addr).unwrap();
+        assert_eq!(backend.connections, connections, "{call_count} calls");
+    }
 }
 
 #[tokio::test]
