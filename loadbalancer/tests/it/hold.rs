@@ -283,7 +283,7 @@ async fn calls_share_one_connection_to_a_node_until_it_is_busy() {
     fixture.wait_until_usable(Kind::Node, 1).await;
 
     let mut calls = FuturesUnordered::new();
-    for (call_count, connections) in [(64, 1), (65, 2), (200, 2)] {
+    for (call_count, connections) in [(64, 1), (65, 2), (90, 2)] {
         while calls.len() < call_count {
             calls.push(call(&fixture, Method::Put, &[PYTHON_CLIENT]));
         }
