@@ -153,6 +153,20 @@ impl Connectivity {
         unreached.any(|(_, report)| report.reaches(self.leader, self.probe_timeout))
     }
 
+    /// Whether a voter's call to the leader is overdue, although the two reach each other and the
+    /// leader reaches a majority. No link explains that, so the leader was probably paused, and a
+    /// probe that has failed in the same check may have met the same pause.
+    pub(super) fn has_unexplained_delay(&self) -> bool {
+        let mut delayed = self
+            .reports
+            .iter()
+            .filter(|(id, report)| **id != self.leader && report.health.is_leader_call_overdue());
+
+        !self.is_fully_connected()
+            && self.is_linked_to_majority(self.leader, self.probe_timeout)
+            && delayed.any(|(id, _)| self.are_linked(self.leader, *id, self.probe_timeout))
+    }
+
     /// The longest round trip to a voter that the leader has reached, and whose report is missing.
     /// `None` if no such report is missing. Zero while the leader's own report is missing, because
     /// no round trips are known then.
@@ -325,6 +339,28 @@ mod tests {
         ] {
             let better = with_cut_links(voters, cut).better_leaders(&[faulty].into());
             assert_eq!(better, expected, "{cut:?}");
+        }
+    }
+
+    #[test]
+    fn an_overdue_call_is_unexplained_only_on_a_good_link_to_a_leader_with_a_majority() {
+        for (voters, cut, delayed, is_unexplained) in [
+            (3, &[(0, 1)][..], 2, true),
+            (3, &[(0, 1)], 1, false),
+            (3, &[], 2, false),
+            // The calls of voter 4 wait because the leader cannot commit.
+            (5, &[(0, 1), (0, 2), (0, 3)], 4, false),
+        ] {
+            let mut connectivity = with_cut_links(voters, cut);
+            assert!(!connectivity.has_unexplained_delay());
+
+            let report = connectivity.reports.get_mut(&delayed).unwrap();
+            report.health.misses_leader = true;
+            assert_eq!(
+                connectivity.has_unexplained_delay(),
+                is_unexplained,
+                "{cut:?}, {delayed}"
+            );
         }
     }
 

@@ -175,9 +175,12 @@ impl LeaderTransfer {
                 (connectivity, check) = &mut running_check => {
                     tracing::debug!(result = ?connectivity, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
                     watchdog.finish_check(connectivity.is_fully_connected());
-                    if connectivity.is_contradictory() {
-                        // The probes of a link disagree, which points to paused processes and not
-                        // to a fault.
+                    // Small probes also pass a link that is too slow for calls.
+                    let has_unexplained_delay =
+                        check == CheckKind::Large && connectivity.has_unexplained_delay();
+                    if connectivity.is_contradictory() || has_unexplained_delay {
+                        // The results disagree, which points to paused processes and not to a
+                        // fault.
                         watchdog.record_false_alarm();
                     }
                     latest_check = Some((connectivity, check, Instant::now()));
