@@ -352,6 +352,10 @@ mod tests {
             (5, &[(0, 1), (0, 2), (0, 3)], 4, false),
         ] {
             let mut connectivity = with_cut_links(voters, cut);
+            // `is_fully_connected` counts the probes, and a real voter does not probe itself.
+            for (id, report) in &mut connectivity.reports {
+                report.probes.remove(id);
+            }
             assert!(!connectivity.has_unexplained_delay());
 
             let report = connectivity.reports.get_mut(&delayed).unwrap();
