@@ -39,8 +39,8 @@ impl<T: Clone> SharedRead<T> {
         }
     }
 
-    /// Returns the result of a read that began during this call: that of another request, or else
-    /// that of `read`, which is given the previous result. Errors are not shared.
+    /// Returns the result of a read that began during this call. If no other request has made such
+    /// a read, this calls `read` with the previous result. Errors are not shared.
     pub(crate) async fn get<E, F>(&self, read: impl FnOnce(Option<T>) -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>>,

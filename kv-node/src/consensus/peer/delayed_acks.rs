@@ -19,7 +19,7 @@ use crate::format::types::TypeConfig;
 
 /// Maximum delay of a duplicate acknowledgement.
 ///
-/// It is long enough that the next write usually arrives first.
+/// Under load, the next write arrives within this delay, and its response carries the duplicate.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
