@@ -12,12 +12,14 @@ ROW_HEIGHT = 26
 GRID_STEPS_MAX = 10
 
 
-def chart(baseline_title: str, baseline: ClusterResults, candidate: ClusterResults) -> str:
+def chart(
+    baseline_title: str, baseline: ClusterResults, candidate: ClusterResults, loads: list[str]
+) -> str:
     """One bar per load, for the throughput of `candidate` as a multiple of that of `baseline`."""
     ratios = {}
-    for load, results in candidate.loads.items():
+    for load in loads:
         baseline_rates = [result["ops_per_s"] for result in baseline.loads[load]]
-        candidate_rates = [result["ops_per_s"] for result in results]
+        candidate_rates = [result["ops_per_s"] for result in candidate.loads[load]]
         if ratio := Ratio.between(baseline_rates, candidate_rates):
             ratios[load] = ratio
 

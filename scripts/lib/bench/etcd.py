@@ -184,9 +184,15 @@ def _compare(args: Namespace) -> None:
     if candidate.floor:
         print(floor_summary(candidate.floor_results, candidate.results))
     if args.chart:
+        loads = saturating_loads(args.loads)
         args.chart.write_text(
-            chart(baseline.title, baseline.results, candidate.results), encoding="utf-8"
+            chart(baseline.title, baseline.results, candidate.results, loads), encoding="utf-8"
         )
+
+
+def saturating_loads(loads: list[str]) -> list[str]:
+    """Leaves out the loads with a fixed rate, whose throughput says nothing about a store."""
+    return [load for load in loads if load != IDLE and "--rate" not in LOADS[load].split()]
 
 
 def _collect_pgo_profile(args: Namespace) -> None:

@@ -108,8 +108,8 @@ def _key_count_table(
     highest: int, node_commands: dict[str, list[str]], client: Path
 ) -> Iterator[str]:
     yield (
-        "\n| keys | | written in s | memory MB | disk MB | ready after kill -9 in s | "
-        f"memory MB then |\n{TABLE_SEPARATOR}"
+        "\n| keys | | written in s | memory MiB | disk MiB | ready after kill -9 in s | "
+        f"memory MiB then |\n{TABLE_SEPARATOR}"
     )
     for count in key_counts(highest):
         for system, command in node_commands.items():

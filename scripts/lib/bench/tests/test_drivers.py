@@ -90,6 +90,10 @@ Errors: 3 · 0."""
             comparison.floor_summary([load_result(2000), load_result(3000)], candidate), expected
         )
 
+    def test_the_chart_leaves_out_loads_with_a_fixed_rate(self) -> None:
+        loads = [etcd.IDLE, "20 puts/s", etcd.LIGHT_LOAD, "put, 32"]
+        self.assertEqual(etcd.saturating_loads(loads), ["put, 32"])
+
     def test_the_bars_of_the_chart_are_as_long_as_the_ratios(self) -> None:
         baseline = comparison.ClusterResults(
             {"a & b": [load_result(1000)], "<c>": [load_result(1000)], "failed": [load_result(0)]}
@@ -97,7 +101,7 @@ Errors: 3 · 0."""
         candidate = comparison.ClusterResults(
             {"a & b": [load_result(3000)], "<c>": [load_result(1000)], "failed": [load_result(1)]}
         )
-        svg = ElementTree.fromstring(chart.chart("etcd", baseline, candidate))
+        svg = ElementTree.fromstring(chart.chart("etcd", baseline, candidate, [*baseline.loads]))
         _background, longer, shorter = (bar.get("width", "") for bar in svg.iterfind("{*}rect"))
         self.assertEqual(int(longer), 3 * int(shorter))
         self.assertEqual(
