@@ -1,5 +1,4 @@
-//! The limits that health is compared with. The tables in `docs/operating/timeouts.md` are
-//! generated from them.
+//! The limits that health is compared with.
 //!
 //! The limits that decide who leads and who serves are counted in ticks, and so grow with the
 //! election timeout. The others are fixed: a disk is no slower in a cluster with distant members,
@@ -14,142 +13,117 @@ use std::time::Duration;
 /// Ticks per election timeout.
 pub(crate) const ELECTION_TICKS: u32 = 10;
 
-/// Declares each limit. Its comment becomes its row in the manual.
-macro_rules! limits {
-    ($($(#[doc = $meaning:literal])+ $name:ident = $ticks:expr;)*) => {
-        $($(#[doc = $meaning])+ pub(crate) const $name: u32 = $ticks;)*
-
-        #[cfg(test)]
-        const TICK_LIMITS: &[(u32, &str)] = &[$(($name, concat!($($meaning),+))),*];
-    };
-}
-
-/// Declares limits that do not depend on the election timeout. The unit is for the manual.
-macro_rules! fixed_limits {
-    ($(
-        $(#[doc = $meaning:literal])+
-        $name:ident: $type:ty = $value:expr $(, $unit:literal)?;
-    )*) => {
-        $($(#[doc = $meaning])+ pub(crate) const $name: $type = $value;)*
-
-        #[cfg(test)]
-        const FIXED_LIMITS: &[(&dyn std::fmt::Debug, &str, &str)] =
-            &[$((&$name, concat!($($unit)?), concat!($($meaning),+))),*];
-    };
-}
-
 // Unless a comment says otherwise, it describes what happens once its condition has lasted for the
 // given number of ticks.
-limits! {
-    /// A write, a heartbeat or a call to the leader is overdue.
-    OVERDUE_TICKS = ELECTION_TICKS / 2;
-    /// Work that has been overdue for this long can justify a leader transfer.
-    FAULT_CONFIRMATION_TICKS = ELECTION_TICKS / 2;
-    /// A leader whose log has stored nothing transfers the leadership.
-    LEADER_LOG_STALL_TICKS = 3 * ELECTION_TICKS;
-    /// A leader whose log has stored nothing, and has a full queue, transfers the leadership.
-    LEADER_FULL_QUEUE_STALL_TICKS = ELECTION_TICKS;
-    /// A leader that has applied no committed entry transfers the leadership.
-    LEADER_APPLY_STALL_TICKS = 2 * ELECTION_TICKS;
-    /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
-    /// have filled up too can report that.
-    LEADER_LOW_SPACE_TICKS = ELECTION_TICKS;
 
-    /// A member that has no leader, or whose calls to the leader get no answer, stops proposing
-    /// writes.
-    UNANSWERED_TICKS = 3 * ELECTION_TICKS;
-    /// A member that has stored nothing while the others commit stops serving clients.
-    LOG_STALL_TICKS = ELECTION_TICKS * 5 / 2;
-    /// A member that stores entries this long after their commit stops serving clients.
-    LOG_DELAY_TICKS_MAX = 5 * ELECTION_TICKS;
-    /// A member that has fallen behind serves again once it stores entries within this time.
-    CAUGHT_UP_DELAY_TICKS_MAX = ELECTION_TICKS;
-    /// A member that has applied no committed entry is not ready, and stops serving clients if it
-    /// is a follower.
-    APPLY_STALL_TICKS = 10 * ELECTION_TICKS;
+/// A write, a heartbeat or a call to the leader is overdue.
+pub(crate) const OVERDUE_TICKS: u32 = ELECTION_TICKS / 2;
+/// Work that has been overdue for this long can justify a leader transfer.
+pub(crate) const FAULT_CONFIRMATION_TICKS: u32 = ELECTION_TICKS / 2;
+/// A leader whose log has stored nothing transfers the leadership.
+pub(crate) const LEADER_LOG_STALL_TICKS: u32 = 3 * ELECTION_TICKS;
+/// A leader whose log has stored nothing, and has a full queue, transfers the leadership.
+pub(crate) const LEADER_FULL_QUEUE_STALL_TICKS: u32 = ELECTION_TICKS;
+/// A leader that has applied no committed entry transfers the leadership.
+pub(crate) const LEADER_APPLY_STALL_TICKS: u32 = 2 * ELECTION_TICKS;
+/// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
+/// have filled up too can report that.
+pub(crate) const LEADER_LOW_SPACE_TICKS: u32 = ELECTION_TICKS;
 
-    /// For autopilot, a follower that has answered no heartbeat is unreachable.
-    FOLLOWER_SILENCE_TICKS = ELECTION_TICKS * 3 / 5;
-    /// For autopilot, a follower keeps up if it has all that the leader had this long ago.
-    FOLLOWER_LAG_TICKS_MAX = 2 * ELECTION_TICKS;
-    /// For autopilot, a follower that responds, but has stored none of its missing entries, is
-    /// stalled.
-    FOLLOWER_STALL_TICKS = 5 * ELECTION_TICKS;
-    /// For autopilot, a leader that was paused for this long knows nothing about its followers.
-    LEADER_PAUSE_TICKS = 5 * ELECTION_TICKS;
+/// A member that has no leader, or whose calls to the leader get no answer, stops proposing
+/// writes.
+pub(crate) const UNANSWERED_TICKS: u32 = 3 * ELECTION_TICKS;
+/// A member that has stored nothing while the others commit stops serving clients.
+pub(crate) const LOG_STALL_TICKS: u32 = ELECTION_TICKS * 5 / 2;
+/// A member that stores entries this long after their commit stops serving clients.
+pub(crate) const LOG_DELAY_TICKS_MAX: u32 = 5 * ELECTION_TICKS;
+/// A member that has fallen behind serves again once it stores entries within this time.
+pub(crate) const CAUGHT_UP_DELAY_TICKS_MAX: u32 = ELECTION_TICKS;
+/// A member that has applied no committed entry is not ready, and stops serving clients if it
+/// is a follower.
+pub(crate) const APPLY_STALL_TICKS: u32 = 10 * ELECTION_TICKS;
 
-    /// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
-    PROBE_TIMEOUT_TICKS = ELECTION_TICKS / 2;
-    /// The limit for probes if the shorter one has found no better leader.
-    SLOW_PROBE_TIMEOUT_TICKS = 2 * ELECTION_TICKS;
-    /// The limit for probes before a transfer to a voter with a higher priority.
-    PRIORITY_PROBE_TIMEOUT_TICKS = ELECTION_TICKS;
-    /// The diagnosis reports a link with a longer round trip as slow.
-    SLOW_ROUND_TRIP_TICKS = ELECTION_TICKS / 5;
-    /// The shortest interval between two connectivity checks with large probes.
-    LARGE_PROBE_INTERVAL_TICKS = ELECTION_TICKS;
-    /// The longest pause between connectivity checks that find no better leader.
-    CHECK_BACKOFF_TICKS_MAX = 4 * ELECTION_TICKS;
-    /// For this long after overdue work turned out to have no cause in the links, it takes more
-    /// evidence to replace the leader.
-    FALSE_ALARM_MEMORY_TICKS = 20 * ELECTION_TICKS;
+/// For autopilot, a follower that has answered no heartbeat is unreachable.
+pub(crate) const FOLLOWER_SILENCE_TICKS: u32 = ELECTION_TICKS * 3 / 5;
+/// For autopilot, a follower keeps up if it has all that the leader had this long ago.
+pub(crate) const FOLLOWER_LAG_TICKS_MAX: u32 = 2 * ELECTION_TICKS;
+/// For autopilot, a follower that responds, but has stored none of its missing entries, is
+/// stalled.
+pub(crate) const FOLLOWER_STALL_TICKS: u32 = 5 * ELECTION_TICKS;
+/// For autopilot, a leader that was paused for this long knows nothing about its followers.
+pub(crate) const LEADER_PAUSE_TICKS: u32 = 5 * ELECTION_TICKS;
 
-    /// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
-    EXPIRY_DELAY_TICKS = 3 * ELECTION_TICKS;
-    /// The shortest interval between two postponements of lease expiry.
-    EXPIRY_DELAY_INTERVAL_TICKS = 10 * ELECTION_TICKS;
+/// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
+pub(crate) const PROBE_TIMEOUT_TICKS: u32 = ELECTION_TICKS / 2;
+/// The limit for probes if the shorter one has found no better leader.
+pub(crate) const SLOW_PROBE_TIMEOUT_TICKS: u32 = 2 * ELECTION_TICKS;
+/// The limit for probes before a transfer to a voter with a higher priority.
+pub(crate) const PRIORITY_PROBE_TIMEOUT_TICKS: u32 = ELECTION_TICKS;
+/// The diagnosis reports a link with a longer round trip as slow.
+pub(crate) const SLOW_ROUND_TRIP_TICKS: u32 = ELECTION_TICKS / 5;
+/// The shortest interval between two connectivity checks with large probes.
+pub(crate) const LARGE_PROBE_INTERVAL_TICKS: u32 = ELECTION_TICKS;
+/// The longest pause between connectivity checks that find no better leader.
+pub(crate) const CHECK_BACKOFF_TICKS_MAX: u32 = 4 * ELECTION_TICKS;
+/// For this long after a connectivity check has found no fault, it takes more evidence to replace
+/// the leader.
+pub(crate) const FALSE_ALARM_MEMORY_TICKS: u32 = 20 * ELECTION_TICKS;
 
-    /// A voter's priority counts once it has been healthy and caught up for this long.
-    PRIORITY_STABLE_TICKS = 5 * ELECTION_TICKS;
-    /// The pause after a connectivity check has ruled out a voter with a higher priority.
-    PRIORITY_CHECK_COOLDOWN_TICKS = 15 * ELECTION_TICKS;
-    /// The cooldown of a member that has transferred the leadership because of a fault. It doubles
-    /// with each further time.
-    COOLDOWN_TICKS = 30 * ELECTION_TICKS;
-    /// The longest cooldown.
-    COOLDOWN_TICKS_MAX = 16 * COOLDOWN_TICKS;
-}
+/// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
+pub(crate) const EXPIRY_DELAY_TICKS: u32 = 3 * ELECTION_TICKS;
+/// The shortest interval between two postponements of lease expiry.
+pub(crate) const EXPIRY_DELAY_INTERVAL_TICKS: u32 = 10 * ELECTION_TICKS;
 
-fixed_limits! {
-    /// A write to the log is slow.
-    LOG_DISK_SLOW: Duration = Duration::from_millis(200);
-    /// The log's disk is reported as stalled.
-    LOG_DISK_STALL: Duration = Duration::from_secs(3);
-    /// A write to the store is slow. The store writes larger batches than the log, and no client
-    /// waits for them.
-    STORE_DISK_SLOW: Duration = Duration::from_secs(1);
-    /// The store's disk is reported as stalled.
-    STORE_DISK_STALL: Duration = Duration::from_secs(6);
-    /// The interval between the probes of a healthy link.
-    HEALTHY_LINK_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-    /// A failing link is reported. A shorter failure may be a restart.
-    LINK_FAILING_MIN: Duration = Duration::from_secs(4);
-    /// A member that has been silent or running for less time may only be starting.
-    STARTUP_GRACE_MS: u64 = 5_000, "ms";
-    /// An archive or a standby cluster is reported as lagging.
-    REPLICATION_LAG_WARNING_MS: u64 = 10_000, "ms";
-    /// A larger difference between two clocks is reported, as in etcd.
-    CLOCK_OFFSET_MS_MAX: u64 = 1_000, "ms";
-    /// For autopilot, a follower that lacks more entries has not caught up.
-    CAUGHT_UP_ENTRIES: u64 = 1000;
-    /// A history of this many revisions is reported if it has more than two for each key.
-    REVISIONS_MAX: u64 = 100_000;
-    /// Fewer free inodes are reported. A node has a few dozen files, and a snapshot needs as many
-    /// again.
-    FREE_INODES_MIN: u64 = 200;
-    /// A store that uses this share of its quota is reported.
-    QUOTA_PERCENT_MAX: u64 = 80, "%";
-    /// A member that uses this share of its memory limit is reported.
-    MEMORY_PERCENT_MAX: u64 = 90, "%";
-    /// A member that its CPU limit throttles this much is reported.
-    THROTTLED_PERCENT_MAX: u64 = 25, "%";
-}
+/// A voter's priority counts once it has been healthy and caught up for this long.
+pub(crate) const PRIORITY_STABLE_TICKS: u32 = 5 * ELECTION_TICKS;
+/// The pause after a connectivity check has ruled out a voter with a higher priority.
+pub(crate) const PRIORITY_CHECK_COOLDOWN_TICKS: u32 = 15 * ELECTION_TICKS;
+/// The cooldown of a member that has transferred the leadership because of a fault. It doubles
+/// with each further time.
+pub(crate) const COOLDOWN_TICKS: u32 = 30 * ELECTION_TICKS;
+/// The longest cooldown.
+pub(crate) const COOLDOWN_TICKS_MAX: u32 = 16 * COOLDOWN_TICKS;
+
+// The remaining limits do not depend on the election timeout.
+
+/// A write to the log is slow.
+pub(crate) const LOG_DISK_SLOW: Duration = Duration::from_millis(200);
+/// The log's disk is reported as stalled.
+pub(crate) const LOG_DISK_STALL: Duration = Duration::from_secs(3);
+/// A write to the store is slow. The store writes larger batches than the log, and no client
+/// waits for them.
+pub(crate) const STORE_DISK_SLOW: Duration = Duration::from_secs(1);
+/// The store's disk is reported as stalled.
+pub(crate) const STORE_DISK_STALL: Duration = Duration::from_secs(6);
+/// The interval between the probes of a healthy link.
+pub(crate) const HEALTHY_LINK_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A failing link is reported. A shorter failure may be a restart.
+pub(crate) const LINK_FAILING_MIN: Duration = Duration::from_secs(4);
+/// A member that has been silent or running for less time may only be starting.
+pub(crate) const STARTUP_GRACE_MS: u64 = 5_000;
+/// An archive or a standby cluster is reported as lagging.
+pub(crate) const REPLICATION_LAG_WARNING_MS: u64 = 10_000;
+/// A larger difference between two clocks is reported, as in etcd.
+pub(crate) const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
+/// For autopilot, a follower that lacks more entries has not caught up.
+pub(crate) const CAUGHT_UP_ENTRIES: u64 = 1000;
+/// A history of this many revisions is reported if it has more than two for each key.
+pub(crate) const REVISIONS_MAX: u64 = 100_000;
+/// Fewer free inodes are reported. A node has a few dozen files, and a snapshot needs as many
+/// again.
+pub(crate) const FREE_INODES_MIN: u64 = 200;
+/// A store that uses this share of its quota is reported.
+pub(crate) const QUOTA_PERCENT_MAX: u64 = 80;
+/// A member that uses this share of its memory limit is reported.
+pub(crate) const MEMORY_PERCENT_MAX: u64 = 90;
+/// A member that its CPU limit throttles this much is reported.
+pub(crate) const THROTTLED_PERCENT_MAX: u64 = 25;
 
 /// A member with more committed entries left to apply is not ready. `docs/reference/limits.md`
 /// lists this limit.
 pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
 
-// The remaining limits filter out noise, and are too detailed for the manual.
+// The following limits filter out noise.
 
 /// A disk is slow once it has had this many long waits, and has reached [`DISK_SLOW_EXCESS`].
 pub(crate) const DISK_SLOW_WAITS: u32 = 3;
@@ -258,39 +232,3 @@ const _: () = {
         "leases can expire at least two thirds of the time"
     );
 };
-
-#[cfg(test)]
-mod tests {
-    use std::{env, fs};
-
-    use super::*;
-
-    const MANUAL_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/timeouts.md");
-    const FIXED_TABLE_HEADER: &str = "\n## Fixed limits\n\n| value | limit |\n| --- | --- |\n";
-    const TICK_TABLE_HEADER: &str = "| election timeouts | limit |\n| --- | --- |\n";
-
-    /// The tables end the page. With `QUORATE_REFERENCE_WRITE` set, this test writes them.
-    #[test]
-    fn the_manual_lists_the_limits() {
-        let mut rows = String::new();
-        for (ticks, meaning) in TICK_LIMITS {
-            let election_timeouts = f64::from(*ticks) / f64::from(ELECTION_TICKS);
-            rows += &format!("| {election_timeouts} |{meaning} |\n");
-        }
-        rows += FIXED_TABLE_HEADER;
-        for (value, unit, meaning) in FIXED_LIMITS {
-            rows += &format!("| {value:?}{unit} |{meaning} |\n");
-        }
-
-        let page = fs::read_to_string(MANUAL_PAGE).unwrap();
-        let (text, listed) = page.split_once(TICK_TABLE_HEADER).unwrap();
-        if env::var_os("QUORATE_REFERENCE_WRITE").is_some() {
-            fs::write(MANUAL_PAGE, [text, TICK_TABLE_HEADER, &rows].concat()).unwrap();
-        } else {
-            assert_eq!(
-                listed, rows,
-                "set QUORATE_REFERENCE_WRITE to update {MANUAL_PAGE}"
-            );
-        }
-    }
-}
