@@ -13,6 +13,7 @@ ARG RUNTIME=debian:bookworm-slim
 
 FROM ${BUILDER} AS base
 # The path of an existing binary in the context, which then needs no other file. BUILDER then needs no Rust.
+# If you distribute that image, add the output of deploy/notices/generate to the context, as `copyright`.
 ARG PREBUILT=
 ENV PREBUILT=$PREBUILT
 # The tests use this label to remove the images of the build stages.
@@ -21,18 +22,20 @@ WORKDIR /build
 
 FROM base AS skeleton
 COPY . .
-RUN if [ -n "$PREBUILT" ]; then mkdir /skeleton; else sh deploy/docker/build skeleton /skeleton; fi
+RUN mkdir /skeleton && if [ -z "$PREBUILT" ]; then \
+        sh deploy/docker/build skeleton /skeleton && cp -R --parents deploy/notices LICENSE-* /skeleton; fi
 
 FROM base AS builder
 # Compiles only the dependencies. This layer stays cached when a source file is edited.
 COPY --from=skeleton /skeleton ./
-RUN [ -n "$PREBUILT" ] || sh deploy/docker/build release
+RUN [ -n "$PREBUILT" ] || { sh deploy/notices/generate >copyright && sh deploy/docker/build release; }
 
 COPY . .
 # For `quorate --version`, since the context has no .git: --build-arg QUORATE_COMMIT=$(git rev-parse HEAD)
 ARG QUORATE_COMMIT=
 RUN [ -n "$PREBUILT" ] || sh deploy/docker/build release
-RUN mkdir -p /out/bin /out/data \
+RUN mkdir -p /out/bin /out/data /out/doc \
+    && if [ -f copyright ]; then install -m 644 copyright /out/doc; fi \
     && install "${PREBUILT:-target/release/quorate}" /out/bin/quorate \
     && if [ -d deploy/docker ]; then install deploy/docker/entrypoint deploy/docker/instance-name /out/bin; fi
 
@@ -42,6 +45,7 @@ FROM ${RUNTIME}
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/bin/ /usr/local/bin/
+COPY --from=builder /out/doc/ /usr/share/doc/quorate/
 # `--version` fails the build if the binary cannot run here. If the context lacked the scripts of
 # deploy/docker, the binary provides them.
 RUN set -e; cd /usr/local/bin; quorate --version; \

@@ -12,11 +12,12 @@ LABEL quorate-builder=${PREBUILT:-source}
 WORKDIR /build
 COPY . .
 # `shop setup` writes the password of each service into a folder of its own, which is a volume.
-RUN mkdir -p /out/bin /out/data /out/secrets \
+RUN mkdir -p /out/bin /out/data /out/doc /out/secrets \
     && ln -s quorate /out/bin/kv-client \
     && (cd /out/secrets && mkdir balancer storefront admin catalogue catalogue-admin accounts orders payments) \
     && if [ -n "$PREBUILT" ]; then cp quorate shop library /out/bin/; \
-       else cargo build --release --locked -p quorate -p example-shop -p example-library --bin quorate --bin shop --bin library \
+       else sh deploy/notices/generate quorate example-shop example-library >/out/doc/copyright \
+            && cargo build --release --locked -p quorate -p example-shop -p example-library --bin quorate --bin shop --bin library \
             && cp target/release/quorate target/release/shop target/release/library /out/bin/; fi
 
 FROM ${RUNTIME}
@@ -25,6 +26,7 @@ FROM ${RUNTIME}
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/bin/ /usr/local/bin/
+COPY --from=builder /out/doc/ /usr/share/doc/quorate/
 COPY --chown=10001:10001 examples/library/public/ /usr/local/share/library/
 # Volumes that are mounted here belong to the user that runs the services.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
