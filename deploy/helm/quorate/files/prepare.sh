@@ -21,7 +21,8 @@ cluster_runs() {
 number=${POD##*-}
 if [ "$number" -ge $((2 * FOUNDERS - 1)) ]; then
     echo "$POD may not join: the release was installed with $FOUNDERS node(s), which would bootstrap a second cluster if they lost" \
-        "their volumes. Raise replicaCount with Helm, instead of scaling with kubectl." >&2
+        "their volumes. Raise replicaCount with Helm, instead of scaling with kubectl." \
+        "After kubectl, Helm 4 needs --force-conflicts to change the number." >&2
     exit 1
 fi
 # A restore names its members, and only those restore.

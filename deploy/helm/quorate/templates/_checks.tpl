@@ -135,7 +135,7 @@ extraEnvVars: {{ .name }} conflicts with what the chart sets. Remove it, and use
 {{- /* Up to five nodes vote, and any of them may be among those that go. */}}
 {{- $least := div (min (int .from) 5 | add -1) 2 | sub (int .from) }}
 {{- if lt (include "quorate.size" $ | int) $least }}
-replicaCount: going from {{ .from }} nodes to fewer than {{ $least }} at once, or within 15 minutes, would lose the quorum if the wrong ones vote. Take smaller steps, or first remove the members and scale the StatefulSet with kubectl.
+replicaCount: going from {{ .from }} nodes to fewer than {{ $least }} at once, or within 15 minutes, would lose the quorum if the wrong ones vote. Take smaller steps. Or remove the members first, and scale the StatefulSet with kubectl: Helm 4 then needs --force-conflicts to change the number again.
 {{- end }}
 {{- end }}
 {{- $deletesVolumes := and .Values.persistentVolumeClaimRetentionPolicy.enabled (eq .Values.persistentVolumeClaimRetentionPolicy.whenScaled "Delete") }}
@@ -167,6 +167,9 @@ auth.rbac.rootPassword has changed, but only in the secret. The old one is valid
 {{- end }}
 {{- if and (include "quorate.isOffline" .) $values.auth.rbac.create (not (or $values.auth.rbac.rootPassword $values.auth.rbac.existingSecret)) }}
 auth.rbac: without an API server, each rendering makes new passwords, which the installed secret then refuses. Set existingSecret.
+{{- end }}
+{{- if and (include "quorate.scaledWithKubectl" .) (eq (include "quorate.installedSize" . | int) (int $values.replicaCount)) }}
+The nodes were scaled with kubectl. With Helm 4, the next upgrade that changes replicaCount needs --force-conflicts.
 {{- end }}
 {{- if $values.disasterRecovery.enabled }}
 disasterRecovery saves backups, but never restores one by itself, because that discards later writes.

@@ -11,14 +11,22 @@
 {{ ($set.spec).replicas | default $members.size | default $members.count | default 0 }}
 {{- end }}
 
+{{/* Whether kubectl or an autoscaler owns the number of replicas, so that server-side apply refuses to change it. */}}
+{{- define "quorate.scaledWithKubectl" -}}
+{{- $set := lookup "apps/v1" "StatefulSet" (include "quorate.namespace" .) (include "quorate.fullname" .) }}
+{{- range ($set.metadata).managedFields }}{{ if eq (.subresource | default "") "scale" }}true{{ end }}{{ end }}
+{{- end }}
+
 {{/* The number of members. With replicaCount 0, they are only stopped. */}}
 {{- define "quorate.size" -}}
 {{ int .Values.replicaCount | default (include "quorate.installedSize" . | int) | default 3 }}
 {{- end }}
 
 {{/*
-`from` how many nodes the release was scaled down, and `at` what time, while removed nodes may still be members: for --reap-after,
-10 minutes by default, and a margin. Otherwise nothing.
+`from` how many nodes the release was scaled down, `to` how many, and `at` what time, while removed nodes may still be members: for
+--reap-after, 10 minutes by default, and a margin. Otherwise nothing.
+
+Scaling up keeps this record, because Helm writes the ConfigMap even if it then fails to change the StatefulSet.
 */}}
 {{- define "quorate.shrinking" -}}
 {{- $members := include "quorate.installedMembers" . | fromYaml }}
@@ -26,11 +34,12 @@
 {{- $at := get $members "shrunk-at" | int64 }}
 {{- $installed := include "quorate.installedSize" . | int }}
 {{- /* Whoever has scaled down with kubectl since has taken care of the members. */}}
-{{- $isRecent := and (lt (sub $now $at) 900) (ge $installed (int $members.size)) }}
+{{- $isRecent := and (lt (sub $now $at) 900) (ge $installed (get $members "shrunk-to" | default $members.size | int)) }}
 {{- $from := $isRecent | ternary (get $members "shrunk-from" | int) 0 | max $installed }}
 {{- $size := include "quorate.size" . | int }}
-{{- if lt $size $from -}}
+{{- if or $isRecent (lt $size $from) -}}
 from: "{{ $from }}"
+to: "{{ min $size $installed }}"
 at: "{{ lt $size $installed | ternary $now $at }}"
 {{- end }}
 {{- end }}

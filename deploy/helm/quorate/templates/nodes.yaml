@@ -24,6 +24,7 @@ data:
   size: {{ quote $size }}
   {{- with include "quorate.shrinking" . | fromYaml }}
   shrunk-from: {{ quote .from }}
+  shrunk-to: {{ quote .to }}
   shrunk-at: {{ quote .at }}
   {{- end }}
   client-urls: {{ join "," $clients | quote }}
