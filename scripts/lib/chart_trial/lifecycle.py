@@ -43,12 +43,7 @@ def scale(trial: Trial) -> None:
     release = trial.install(trial.new_release(extra_env_vars(QUORATE_REAP_AFTER="45s")))
     original_uids = release.pod_uids()
 
-    for size, returning_pods in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
-        # A member that was removed while it was down exits when it learns that, and joins as a new
-        # member at its next start.
-        trial.expected_restarts += [
-            f"quorate of {pod}, after exit code 1" for pod in returning_pods
-        ]
+    for size in [5, 3, 5]:
         with trial.step(f"scaling to {size}"):
             release.apply({"replicaCount": size})
             release.wait_until_ready()

@@ -4,7 +4,6 @@ The history records the clients' requests and responses. The checkers of `quorat
 violations of consistency.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -33,8 +32,6 @@ class Trial:
         self.load = Load(self.history)
         # Tells the checkers that some nodes have run an older release.
         self.has_older_release = False
-        # Descriptions of the container restarts that do not fail the scenario.
-        self.expected_restarts: list[str] = []
         self._results_folder = RESULTS_FOLDER / namespace.name
         self._step_reports: list[str] = []
         self._acknowledged_writes = 0
@@ -163,6 +160,5 @@ class Trial:
 
     def _check_load_and_restarts(self) -> None:
         self.load.check()
-        restarts = Counter(self.namespace.machine.container_restarts(self.namespace.name))
-        if unexpected_restarts := restarts - Counter(self.expected_restarts):
-            raise Failure(f"containers were restarted: {'; '.join(unexpected_restarts)}")
+        if restarts := self.namespace.machine.container_restarts(self.namespace.name):
+            raise Failure(f"containers were restarted: {'; '.join(restarts)}")
