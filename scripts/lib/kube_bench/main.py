@@ -27,7 +27,7 @@ MEASUREMENT_ERRORS = (Failure, OSError)
 
 
 def main(description: str) -> int:
-    args = _parse(description)
+    args = parse_arguments(description, sys.argv[1:])
     exit_on_signals()
     # Some measurements hold about a thousand connections.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -51,7 +51,7 @@ def main(description: str) -> int:
             print(f"\n{results.table()}", flush=True)
 
 
-def _parse(description: str) -> argparse.Namespace:
+def parse_arguments(description: str, words: list[str]) -> argparse.Namespace:
     parser = arguments.parser(description)
     add = parser.add_argument
     add("form", nargs="?", default="compare", choices=["compare", "long", "steady"])
@@ -87,7 +87,7 @@ def _parse(description: str) -> argparse.Namespace:
     )
 
     for flag, default, text in [
-        ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
+        ("pods", 150_000, "pods of update, p99, random and steady, and of the baseline of long"),
         ("updates", 60_000, "updates of update, random and long"),
         (
             "seconds",
@@ -98,21 +98,26 @@ def _parse(description: str) -> argparse.Namespace:
             ),
         ),
         ("minutes", 120, "duration of steady"),
-        ("rate", 500, "updates a second of p99, and of join in long"),
+        ("rate", 500, "updates a second of p99 and steady, and of join in long"),
         ("leases", 1_000, "leases"),
         ("watchers", 1_000, "watchers of lag"),
         ("watch-rate", 100, "puts a second of lag"),
         ("stalled", 900, "watches that do not read, each on its own connection"),
         ("stalled-mb", 53, "MB of events for them"),
     ]:
+        steady_default = steady.LOAD_DEFAULTS.get(flag)
+        steady_note = f"; for steady, {steady_default:,}" if steady_default else ""
         add(
             f"--{flag}",
             type=_positive_int,
             default=default,
             metavar="N",
-            help=f"{text} ({default:,})",
+            help=f"{text} ({default:,}{steady_note})",
         )
-    args = parser.parse_args()
+
+    if parser.parse_args(words).form == "steady":
+        parser.set_defaults(**steady.LOAD_DEFAULTS)
+    args = parser.parse_args(words)
 
     def parse_selection(choices: list[str], text: str | None, default: list[str]) -> list[str]:
         names = text.split(",") if text else default

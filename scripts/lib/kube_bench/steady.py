@@ -23,9 +23,8 @@ from .results import Results, format_number
 from .rows import Figures
 
 NODE_COUNT = 3
-POD_COUNT = 2_000
-UPDATES_PER_SECOND = 10
-LEASE_COUNT = 3
+# The defaults of the flags that set the load.
+LOAD_DEFAULTS = {"pods": 2_000, "rate": 10, "leases": 3}
 # The interval of the Kubernetes API server.
 COMPACTION_INTERVAL = "5m"
 LIST_INTERVAL = "1m"
@@ -33,6 +32,11 @@ SAMPLE_SECONDS = 5
 SAMPLES_PER_REPORT = 60
 # The run is divided into this many equal periods, whose peaks show whether something grows.
 PERIOD_COUNT = 4
+# The figures that are 0 for a healthy cluster.
+ELECTIONS = "elections"
+ENDED_WATCHES = "ended watches"
+FINDINGS = "kinds of findings"
+FAILED_REQUESTS = "failed requests"
 # Matches the metric of a problem that a node currently diagnoses, and captures its code.
 ACTIVE_FINDING_PATTERN = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
 
@@ -68,11 +72,11 @@ class ObservedCluster:
 
     def stop_load_and_report(self) -> Figures:
         yield from peaks_by_period(self.samples)
-        yield "elections", _highest_term(self.cluster) - self.first_term
-        yield "ended watches", sum(watch.has_ended for watch in self.watches)
-        yield "kinds of findings", len(self.findings)
+        yield ELECTIONS, _highest_term(self.cluster) - self.first_term
+        yield ENDED_WATCHES, sum(watch.has_ended for watch in self.watches)
+        yield FINDINGS, len(self.findings)
         self.load.interrupt()
-        yield "failed requests", self.load.result()["errors"]
+        yield FAILED_REQUESTS, self.load.result()["errors"]
 
 
 def peaks_by_period(samples: list[dict[str, float]]) -> Figures:
@@ -85,13 +89,22 @@ def peaks_by_period(samples: list[dict[str, float]]) -> Figures:
             yield f"peak in period {period + 1} of {PERIOD_COUNT}: {title}", peak
 
 
+def disturbances(figures: dict[str, float]) -> list[str]:
+    """The figures which show that a cluster has not run steadily."""
+    return [
+        f"{title}: {format_number(figures[title])}"
+        for title in (ELECTIONS, ENDED_WATCHES, FINDINGS, FAILED_REQUESTS)
+        if figures[title]
+    ]
+
+
 def run(
     node_commands: dict[str, list[str]], quorate: Path, args: Namespace, results: Results
 ) -> bool:
-    """Returns whether the run has passed, which is always true: a failure raises an exception."""
+    """Returns whether all clusters have run steadily."""
     with ExitStack() as stack:
         clusters = {
-            system: stack.enter_context(_cluster_under_load(command, quorate))
+            system: stack.enter_context(_cluster_under_load(command, quorate, args))
             for system, command in node_commands.items()
         }
 
@@ -112,27 +125,39 @@ def run(
                         f"{sample_number * SAMPLE_SECONDS // 60} min: {values}"
                     )
 
-        for system, observed in clusters.items():
-            log_progress(f"steady: {results.titles[system]}")
-            for title, value in observed.stop_load_and_report():
-                results.add("steady", title, system, value)
-    return True
+        verdicts = [_report(system, observed, results) for system, observed in clusters.items()]
+    return all(verdicts)
+
+
+def _report(system: str, observed: ObservedCluster, results: Results) -> bool:
+    """Records the figures of a cluster, and returns whether it has run steadily."""
+    log_progress(f"steady: {results.titles[system]}")
+    figures = {}
+    for title, value in observed.stop_load_and_report():
+        results.add("steady", title, system, value)
+        figures[title] = value
+
+    if found := disturbances(figures):
+        log_progress(f"FAILED: {results.titles[system]} was not steady ({'; '.join(found)})")
+    return not found
 
 
 @contextmanager
-def _cluster_under_load(command: list[str], quorate: Path) -> Iterator[ObservedCluster]:
+def _cluster_under_load(
+    command: list[str], quorate: Path, args: Namespace
+) -> Iterator[ObservedCluster]:
     with temporary_processes("bench") as processes:
         nodes = [Node.on_free_ports(f"n{index + 1}", processes) for index in range(NODE_COUNT)]
         cluster = MeasuredCluster(processes, command, nodes, quorate)
         cluster.start()
 
-        pod_flags = ["--pods", POD_COUNT, "--prefix", PODS_PREFIX]
+        pod_flags = ["--pods", args.pods, "--prefix", PODS_PREFIX]
         output_of(cluster.command("bench", "kube", "create", *pod_flags))
 
         # The total is never reached, so the load continues until it is interrupted.
         schedule_flags = [
             "--rate",
-            UPDATES_PER_SECOND,
+            args.rate,
             "--total",
             1 << 40,
             "--list-every",
@@ -141,7 +166,7 @@ def _cluster_under_load(command: list[str], quorate: Path) -> Iterator[ObservedC
             COMPACTION_INTERVAL,
         ]
         with (
-            cluster.renewing_leases(LEASE_COUNT),
+            cluster.renewing_leases(args.leases),
             # The watches of the load resume after an error, so they would not show that a node has
             # ended them.
             streams.open_streams(
