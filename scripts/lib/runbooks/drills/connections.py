@@ -16,9 +16,9 @@ COUNT_CONNECTIONS_COMMAND = (
     "ss -Htn state established 'sport = :2379' "
     """| awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
 )
-# The node's limit of open files. It withholds 300 of them from clients, so with a limit below 3000
-# they could not take the 90 % at which the alert fires.
-OPEN_FILES_LIMIT = 4096
+OPEN_FILES_LIMIT = 1024
+# The files that a node withholds from clients. The alert fires at 90 % of the others.
+RESERVED_FILES = 300
 LEAKING_CLIENT_ADDRESS = "127.0.0.2"
 
 
@@ -57,11 +57,12 @@ def a_client_leaks_connections(drill: Drill) -> None:
     cluster.start_all()
 
     def used_fraction() -> float:
-        return node.metric("process_open_fds") / node.metric("process_max_fds")
+        return node.metric("process_open_fds") / (node.metric("process_max_fds") - RESERVED_FILES)
 
     def use_up_descriptors() -> list[socket.socket]:
+        """The node closes idle connections at its limit, so the client opens more than remain."""
         connections = []
-        for _ in range(int(0.91 * OPEN_FILES_LIMIT)):
+        for _ in range(OPEN_FILES_LIMIT - RESERVED_FILES):
             connections.append(leak_connection(drill, node.client_port, "/version"))
             connections[-1].recv(4096)
         return connections
@@ -76,7 +77,10 @@ def a_client_leaks_connections(drill: Drill) -> None:
 
     drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
     # The soft limit is low, because the node must raise it to the hard limit at startup.
-    cluster.command_prefixes[node] = ["prlimit", f"--nofile=1024:{2 * OPEN_FILES_LIMIT}"]
+    cluster.command_prefixes[node] = [
+        "prlimit",
+        f"--nofile={OPEN_FILES_LIMIT}:{2 * OPEN_FILES_LIMIT}",
+    ]
     cluster.restart(node)
     use_up_descriptors()
     drill.check(used_fraction() < 0.5, "a higher hard limit has not helped")
