@@ -40,6 +40,7 @@ class Journal:
     # The name of the deliberate bug that --plant enables, or None in a normal run.
     plant: str | None
     budget_seconds: int
+    # In the order in which they run.
     sections: dict[str, SectionRecord]
 
     def save(self, path: Path) -> None:

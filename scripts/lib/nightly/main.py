@@ -22,13 +22,16 @@ from launcher.verdict import Verdict
 from . import journal, report
 from .execution import execute
 from .journal import Journal, SectionRecord
+from .rotation import Rotation, load_rotation
 from .schedule import Schedule
 from .sections import SECTIONS, SIMULATION_BINARY, TARGET_DIR
 
 DESCRIPTION = (
     "Runs the long forms of the tests, and prints a table of what has run and what has failed.\n\n"
     "Each section gets a share of the budget. Builds do not count, "
-    "and a step that has begun is finished. Most sections need root,\n"
+    "and a step that has begun is finished.\n"
+    "A run begins with what earlier runs have left out, according to "
+    "target/nightly-rotation.json. Most sections need root,\n"
     "Docker or micromamba; with CI=true, missing Debian packages are installed. "
     "Logs, failing plans and the journal are in\n"
     "target/nightly, and those of the run before it in target/nightly.previous.\n"
@@ -36,6 +39,7 @@ DESCRIPTION = (
 )
 RUN_FOLDER = TARGET_DIR / "nightly"
 JOURNAL_FILE = RUN_FOLDER / "journal.json"
+ROTATION_FILE = TARGET_DIR / "nightly-rotation.json"
 DEFAULT_BUDGET_SECONDS = 2 * 3600
 BUDGET_SECONDS_MAX = 7 * 24 * 3600
 SECONDS_BY_UNIT = {"h": 3600, "m": 60, "s": 1}
@@ -51,8 +55,9 @@ def main() -> int:
         with _exclusive_run_lock():
             if subprocess.run([ROOT / "scripts/test", "setup", "build"], check=False).returncode:
                 raise Failure("the tests cannot be built")
-            run = _resume_run(args) if args.resume else _create_run(args)
-            return _run_and_report(run, args.complete)
+            rotation = _read_rotation()
+            run = _resume_run(args) if args.resume else _create_run(args, rotation)
+            return _run_and_report(run, rotation, args.complete)
     except (Failure, OSError) as error:
         print(f"UNDECIDED: {error}")
         return Verdict.UNDECIDED
@@ -73,19 +78,21 @@ def _exclusive_run_lock() -> Iterator[None]:
         yield
 
 
-def _run_and_report(run: Journal, finishes_fixed_lists: bool) -> int:
-    sections = [section for section in SECTIONS if section.name in run.sections]
+def _run_and_report(run: Journal, rotation: Rotation, finishes_fixed_lists: bool) -> int:
+    def save() -> None:
+        run.save(JOURNAL_FILE)
+        rotation.save(ROTATION_FILE)
+
+    sections_by_name = {section.name: section for section in SECTIONS}
+    sections = [sections_by_name[name] for name in run.sections]
     log_progress(f"seed {run.seed}, budget {report.format_duration(run.budget_seconds)}")
-    run.save(JOURNAL_FILE)
+    save()
     os.environ.setdefault("QUORATE_BINARY", str(TARGET_DIR / "ci/quorate"))
 
     try:
         # A section has either a fixed list of steps or an endless series. With
         # `finishes_fixed_lists`, the former kind ignores the budget.
-        schedule = Schedule(
-            run, RUN_FOLDER, finishes_fixed_lists, execute, lambda: run.save(JOURNAL_FILE)
-        )
-        schedule.run(sections)
+        Schedule(run, rotation, RUN_FOLDER, finishes_fixed_lists, execute, save).run(sections)
         verdict = report.verdict(run)
         conclusion = report.conclusion(run)
     except SystemExit:
@@ -96,6 +103,13 @@ def _run_and_report(run: Journal, finishes_fixed_lists: bool) -> int:
     (RUN_FOLDER / "summary.md").write_text(summary)
     print(f"\n{summary}", end="")
     return verdict
+
+
+def _read_rotation() -> Rotation:
+    try:
+        return load_rotation(ROTATION_FILE)
+    except (ValueError, TypeError) as error:
+        raise Failure(f"cannot read {ROTATION_FILE} ({error!r}): delete it") from None
 
 
 def _resume_run(args: argparse.Namespace) -> Journal:
@@ -118,7 +132,8 @@ def _resume_run(args: argparse.Namespace) -> Journal:
     requested_sections = args.sections or (
         [section.name for section in SECTIONS] if args.complete else []
     )
-    run.sections = {name: SectionRecord() for name in requested_sections} | run.sections
+    for name in requested_sections:
+        run.sections.setdefault(name, SectionRecord())
     return run
 
 
@@ -138,7 +153,7 @@ def _require_known_planted_bug(name: str) -> None:
         raise Failure(f"--plant: {simulation.stderr.partition(os.linesep)[0]}")
 
 
-def _create_run(args: argparse.Namespace) -> Journal:
+def _create_run(args: argparse.Namespace, rotation: Rotation) -> Journal:
     if args.plant:
         _require_known_planted_bug(args.plant)
 
@@ -149,8 +164,11 @@ def _create_run(args: argparse.Namespace) -> Journal:
     RUN_FOLDER.mkdir()
 
     seed = secrets.randbits(31) if args.seed is None else args.seed
-    names = args.sections or [section.name for section in SECTIONS]
-    records = {name: SectionRecord() for name in names}
+    names = [
+        section.name for section in SECTIONS if section.name in args.sections or not args.sections
+    ]
+    rotation.run_number += 1
+    records = {name: SectionRecord() for name in rotation.order_sections(names)}
     return Journal(
         _hash_code_under_test(), seed, args.plant, args.budget or DEFAULT_BUDGET_SECONDS, records
     )

@@ -23,6 +23,8 @@ class Step:
     # The amount of work in the step, in `Section.unit`. If it is None, the command must print it in
     # a line such as "12 seeds, 1 failed".
     amount: int | None = 1
+    # The tests in the step, if they depend on the seed. Otherwise its name identifies them.
+    tests: Sequence[str] = ()
 
 
 @dataclass(frozen=True)

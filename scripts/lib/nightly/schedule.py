@@ -4,6 +4,8 @@ Each section gets its share of the time that is left, so time that one does not 
 the later ones. A step that has begun always finishes, because an aborted test has no verdict. The
 budget is therefore exceeded by at most one step.
 
+A fixed list begins with the steps that have waited longest, so consecutive runs cover all of it.
+
 A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
 """
 
@@ -13,6 +15,7 @@ from pathlib import Path
 
 from .journal import Journal
 from .model import Section, SectionContext, Step, StepResult
+from .rotation import Rotation
 
 PREPARATION_STEP = "preparation"
 
@@ -20,12 +23,14 @@ PREPARATION_STEP = "preparation"
 @dataclass(frozen=True)
 class Schedule:
     journal: Journal
+    rotation: Rotation
     folder: Path
     # Set by --complete: sections with a fixed list of steps ignore the budget, and every other
     # section runs at least one step.
     finishes_fixed_lists: bool
     execute_step: Callable[[SectionContext, Step], StepResult]
-    save_journal: Callable[[], None]
+    # Saves the journal and the rotation.
+    save: Callable[[], None]
 
     def run(self, sections: Sequence[Section]) -> None:
         for index, section in enumerate(sections):
@@ -51,6 +56,7 @@ class Schedule:
         # A section returns either a fixed list of steps or an endless iterator.
         has_fixed_steps = isinstance(steps, list)
         if has_fixed_steps:
+            steps = self.rotation.order_steps(section.name, steps)
             # A step's amount is its work in the section's unit, such as seeds.
             record.total = sum(step.amount or 0 for step in steps) or None
 
@@ -67,7 +73,10 @@ class Schedule:
 
             result = self.execute_step(context, step)
             record.results.append(result)
-            self.save_journal()
+            if has_fixed_steps:
+                self.rotation.record_step(section.name, step)
+            self.rotation.record_section(section.name)
+            self.save()
 
             # A command that cannot run fails at once, and an endless section would repeat it
             # thousands of times.
@@ -101,5 +110,5 @@ class Schedule:
             record.results.append(
                 StepResult(PREPARATION_STEP, amount=0, seconds=0, failures=failures)
             )
-        self.save_journal()
+        self.save()
         return not failures

@@ -7,7 +7,6 @@ the simulation, and a planted mistake is a deliberate bug that the tests must fi
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count
@@ -40,13 +39,11 @@ EARLIER_BINARY = (
 BUILD_EARLIER_RELEASE = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
+MINIMAL_BUILD_SCRIPT = "scripts/lib/nightly/minimal"
 
 
 def _shuffled(context: SectionContext, names: Iterable[str]) -> list[str]:
-    """Orders names by the run's seed.
-
-    If the budget is too small for a whole list, each run then covers another part of it.
-    """
+    """Orders names by the run's seed, so that each gets other neighbours and worker threads."""
     ordered = sorted(names)
     Random(context.seed("order")).shuffle(ordered)
     return ordered
@@ -138,7 +135,12 @@ def _steps_from_sections_txt(section: str) -> Callable[[SectionContext], list[St
         batches = split_into_batches(_shuffled(context, tests))
         options = [*_runner_flags(section), "--test-threads", str(2 * CORES)]
         return [
-            Step(str(index), _nextest_command(" | ".join(batch), *options), amount=len(batch))
+            Step(
+                str(index),
+                _nextest_command(" | ".join(batch), *options),
+                amount=len(batch),
+                tests=batch,
+            )
             for index, batch in enumerate(batches)
         ]
 
@@ -272,6 +274,10 @@ def _macos_steps(_context: SectionContext) -> list[Step]:
     return [Step("check", CHECK_MACOS)]
 
 
+def _minimal_build_steps(context: SectionContext) -> list[Step]:
+    return [Step("system", [MINIMAL_BUILD_SCRIPT, *_out_flag(context, "system")])]
+
+
 def _fuzzing_steps(context: SectionContext) -> list[Step]:
     corpus = ROOT / "tests/fuzzing/fuzz/corpus"
     targets = _shuffled(context, (path.name for path in corpus.iterdir()))
@@ -279,12 +285,7 @@ def _fuzzing_steps(context: SectionContext) -> list[Step]:
     # A fifth of the time is left for starting the targets.
     seconds = str(max(1, int(0.8 * context.seconds_left() / len(targets))))
     return [
-        Step(
-            name,
-            ["scripts/fuzz", name, "--seconds", seconds],
-            {"PROPTEST_RNG_SEED": str(context.seed(name)), "TEST_PROFILE": "ci"},
-        )
-        for name in targets
+        Step(name, ["scripts/fuzz", "--libfuzzer", name, "--seconds", seconds]) for name in targets
     ]
 
 
@@ -319,6 +320,18 @@ def _upgrade_steps(context: SectionContext) -> Iterator[Step]:
             ["bash", "-c", script, "bash", *options],
             _worker_threads_env(context, index),
         )
+
+
+def _system_upgrade_steps(context: SectionContext) -> list[Step]:
+    script = f'AGAINST_BINARY={EARLIER_BINARY} exec "$@"'
+    return [
+        Step(
+            name,
+            ["bash", "-c", script, "bash", f"scripts/chaos/{name}", *_out_flag(context, name)],
+            _worker_threads_env(context, index),
+        )
+        for index, name in enumerate(["upgrade-system", "upgrade-compose"])
+    ]
 
 
 def _chaos_steps(context: SectionContext) -> Iterator[Step]:
@@ -441,10 +454,6 @@ def _simulation_section(
     )
 
 
-# Without cargo-fuzz, scripts/fuzz runs the same checks as property tests, and the table must not
-# call that fuzzing.
-_FUZZING_UNIT = "targets" if shutil.which("cargo-fuzz") else "targets, without libFuzzer"
-
 # Most sections with fixed lists come first, so that the endless ones can use the time that is left
 # over. Sections whose steps take minutes come last, because one such step could use up a short
 # budget.
@@ -502,7 +511,7 @@ SECTIONS = [
     Section(
         "runbooks",
         "each runbook of the manual",
-        budget_minutes=13,
+        budget_minutes=8,
         unit="runbooks",
         steps=_runbook_steps,
     ),
@@ -524,11 +533,27 @@ SECTIONS = [
     ),
     Section(
         "fuzzing",
-        "each decoder",
+        "each decoder, with libFuzzer",
         budget_minutes=4,
-        unit=_FUZZING_UNIT,
+        unit="targets",
         steps=_fuzzing_steps,
-        preparation=["scripts/fuzz", "--build"],
+        preparation=["scripts/fuzz", "--libfuzzer", "--build"],
+    ),
+    Section(
+        "minimal",
+        "a whole system on the build with --no-default-features",
+        budget_minutes=2,
+        unit="runs",
+        steps=_minimal_build_steps,
+        preparation=[MINIMAL_BUILD_SCRIPT, "build"],
+    ),
+    Section(
+        "system-upgrade",
+        "a whole system from the latest release, with a rollback, and Compose on its volume",
+        budget_minutes=3,
+        unit="drills",
+        steps=_system_upgrade_steps,
+        preparation=BUILD_EARLIER_RELEASE,
     ),
     Section(
         "etcd",

@@ -15,6 +15,7 @@ from nightly.execution import execute
 from nightly.journal import Journal, SectionRecord
 from nightly.main import DEFAULT_BUDGET_SECONDS, parse_budget
 from nightly.model import Section, SectionContext, Step, StepResult
+from nightly.rotation import load_rotation
 from nightly.schedule import Schedule
 from nightly.sections import SECTIONS, TESTS_PER_STEP, split_into_batches
 
@@ -44,6 +45,7 @@ class Scheduling(unittest.TestCase):
     def setUp(self):
         self.folder = self.enterContext(temporary_folder("test"))
         self.path = self.folder / "journal.json"
+        self.rotation_path = self.folder / "rotation.json"
         self.executed = []
         self.failing = set()
         self.interrupted_at = None
@@ -60,21 +62,48 @@ class Scheduling(unittest.TestCase):
 
     def run_sections(self, sections, budget_seconds, finishes_fixed_lists=False):
         """Resumes the saved run, if there is one."""
-        new_run = Journal(
-            code="code",
-            seed=1,
-            plant=None,
-            budget_seconds=budget_seconds,
-            sections={section.name: SectionRecord() for section in sections},
-        )
-        run = journal.load(self.path) if self.path.exists() else new_run
-        run.budget_seconds = budget_seconds
+        by_name = {section.name: section for section in sections}
+        rotation = load_rotation(self.rotation_path)
+        if self.path.exists():
+            run = journal.load(self.path)
+            run.budget_seconds = budget_seconds
+        else:
+            rotation.run_number += 1
+            records = {name: SectionRecord() for name in rotation.order_sections(by_name)}
+            run = Journal("code", rotation.run_number, None, budget_seconds, records)
 
-        schedule = Schedule(
-            run, self.folder, finishes_fixed_lists, self.execute, lambda: run.save(self.path)
-        )
-        schedule.run(sections)
+        def save():
+            run.save(self.path)
+            rotation.save(self.rotation_path)
+
+        schedule = Schedule(run, rotation, self.folder, finishes_fixed_lists, self.execute, save)
+        schedule.run([by_name[name] for name in run.sections])
         return run
+
+    def run_consecutively(self, sections, budget_seconds, run_count):
+        for _ in range(run_count):
+            self.run_sections(sections, budget_seconds)
+            self.path.unlink()
+
+    def test_each_run_begins_with_the_steps_that_have_waited_longest(self):
+        self.run_consecutively([fixed_section("a", step_count=5)], budget_seconds=20, run_count=4)
+        self.assertEqual(self.executed, ["a/0", "a/1", "a/2", "a/3", "a/4", "a/0", "a/1", "a/2"])
+
+    def test_a_section_that_the_budget_has_not_reached_is_first_in_the_next_run(self):
+        sections = [endless_section(name) for name in "abc"]
+        self.run_consecutively(sections, budget_seconds=15, run_count=2)
+        self.assertEqual(self.executed, ["a/0", "b/0", "c/0", "a/0"])
+
+    def test_tests_take_turns_although_each_seed_batches_them_differently(self):
+        batches_by_seed = {1: ["ab", "cd", "ef"], 2: ["ab", "ce", "df"], 3: ["ac", "be", "df"]}
+
+        def steps(context):
+            batches = batches_by_seed[context.run_seed]
+            return [Step(str(index), [], tests=list(tests)) for index, tests in enumerate(batches)]
+
+        section = Section("a", description="", budget_minutes=1, unit="tests", steps=steps)
+        self.run_consecutively([section], budget_seconds=10, run_count=3)
+        self.assertEqual(self.executed, ["a/0", "a/1", "a/2"])
 
     def test_unused_time_passes_on_to_later_sections(self):
         run = self.run_sections(
