@@ -171,25 +171,19 @@ class MeasuredCluster(Cluster):
         }
 
     def is_leader(self, node: Node) -> bool:
-        """Whether the node is the leader.
+        """Whether the node is the leader. One that does not answer is not.
 
         This uses the command line, which can log in, because etcd reports its status only to the
         root role.
         """
         login = ["--user=root:root"] if self._login_flags else []
-        (report,) = json.loads(
-            output_of(
-                [
-                    self._client_program,
-                    "endpoint",
-                    "status",
-                    "-w",
-                    "json",
-                    *self._single_endpoint_flags(node),
-                    *login,
-                ]
-            )
-        )
+        flags = [*self._single_endpoint_flags(node), *login]
+        command = [str(self._client_program), "endpoint", "status", "-w", "json", *flags]
+        completed = subprocess.run(command, capture_output=True, check=False)
+        if completed.returncode != 0:
+            return False
+
+        (report,) = json.loads(completed.stdout)
         return bool(report["Status"].get("leader") == report["Status"]["header"]["member_id"])
 
     @staticmethod

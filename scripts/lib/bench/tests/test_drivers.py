@@ -3,12 +3,15 @@
 import io
 import unittest
 from contextlib import redirect_stderr
+from pathlib import Path
 from xml.etree import ElementTree
 
 from bench import chart, comparison, etcd, failover, growth, names, proxies, replace, shop_costs
+from bench.cluster import MeasuredCluster
 from bench.http_load import Sample, parse_wrk
 from bench.load import LoadResult
-from launcher.processes import Failure
+from launcher.node import Node
+from launcher.processes import Failure, temporary_processes
 
 
 def load_result(rate: float = 1000, **changes: float) -> LoadResult:
@@ -112,6 +115,14 @@ Errors: 3 · 0."""
     def test_there_is_no_ratio_to_zero(self) -> None:
         self.assertEqual(comparison.format_ratio([0, 0, 1], [1, 1, 1]), "–")
         self.assertEqual(comparison.format_ratio([0, 2, 4], [1, 1, 1]), "**0.50** (0.25–0.50)")
+
+
+class Leader(unittest.TestCase):
+    def test_a_node_that_does_not_answer_is_no_leader(self) -> None:
+        processes = self.enterContext(temporary_processes("test"))
+        node = Node.on_free_ports("n1", processes)
+        cluster = MeasuredCluster(processes, [], [node], client=Path("false"))
+        self.assertFalse(cluster.is_leader(node))
 
 
 # A gap is the pause of writes after a leader was killed.
