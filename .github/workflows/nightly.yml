@@ -21,7 +21,6 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
-      - run: cargo install --locked cargo-fuzz
       - run: rustup target add aarch64-unknown-linux-gnu
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -29,13 +28,24 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      # The four builds and the images need more than the 14 GB that a runner guarantees.
+      # Lets a run begin with what the last one has left out.
+      - uses: actions/cache/restore@v4
+        with:
+          path: target/nightly-rotation.json
+          key: nightly-rotation-
+          restore-keys: nightly-rotation-
+      # The builds and the images need more than the 14 GB that a runner guarantees.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       # Each run has another number, and so other seeds. Running it again repeats them.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test nightly --budget 3h --seed "$GITHUB_RUN_NUMBER"
       # Otherwise neither the cache nor the logs could be saved.
       - if: always()
         run: sudo chown -R "$USER" target ~/.cargo
+      - if: always() && hashFiles('target/nightly-rotation.json') != ''
+        uses: actions/cache/save@v4
+        with:
+          path: target/nightly-rotation.json
+          key: nightly-rotation-${{ github.run_id }}-${{ github.run_attempt }}
       - if: always() && hashFiles('target/nightly/summary.md') != ''
         run: cat target/nightly/summary.md >>"$GITHUB_STEP_SUMMARY"
       - if: failure() || cancelled()
