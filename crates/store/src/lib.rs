@@ -80,6 +80,8 @@ mod writer;
 pub use apply::Applied;
 // `Provenance` says where the authors of a log entry's revisions come from.
 pub use compat::{Entry, Provenance};
+// The name of the metric for the duration of a commit.
+pub use engine::COMMIT_DURATION;
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };
@@ -104,5 +106,3 @@ pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;
 // The revisions immediately before and after a point in time.
 pub use times::Around;
-// The name of the metric for the duration of writing a batch.
-pub use writer::COMMIT_DURATION;

@@ -15,7 +15,7 @@ use crate::{
     live::LiveGeneration,
     queue::{QueueItem, StoreChange},
     saved_index::IndexSave,
-    sweep::{MaintenanceState, SweepStep},
+    sweep::{MaintenanceState, SweepState, SweepStep},
 };
 
 /// Saving an index of this many records takes a fraction of a second.
@@ -29,7 +29,8 @@ impl Store {
     /// [`StoreFault`]; the remaining garbage is removed after the next start.
     pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
         let live = self.live();
-        sweep_step_without_limit(&live, &mut live.maintenance.lock())
+        let retain_from = i64::MAX;
+        sweep_step_with_limit(&live, &mut live.maintenance.lock(), retain_from)
     }
 
     /// Saves a slice of the index of keys, if the saved one is so far behind that a start would be
@@ -100,31 +101,32 @@ pub(crate) fn save_index_durably(
 }
 
 /// Sweeps until index and engine have the same records; false if an open snapshot prevents it.
+/// Collects no further garbage, because the archive may still need that of a later compaction.
 pub(crate) fn drain_sweep_backlog(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<bool, StoreFault> {
-    while maintenance.sweep.has_backlog()
-        && sweep_step_without_limit(live, maintenance)? == SweepStep::Removed
-    {}
-    Ok(!maintenance.sweep.has_backlog())
+    let sweep = &mut maintenance.sweep;
+    if sweep.has_backlog() {
+        sweep.finish_scan();
+    }
+
+    while sweep.has_backlog() {
+        live.wait_for_capacity()?;
+        if remove_backlog_slice(live, sweep)? == SweepStep::Pinned {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn enqueue(live: &LiveGeneration, change: StoreChange) {
     live.queue.push(QueueItem::new(Effects::default(), change));
 }
 
-fn sweep_step_without_limit(
-    live: &LiveGeneration,
-    maintenance: &mut MaintenanceState,
-) -> Result<SweepStep, StoreFault> {
-    let retain_from = i64::MAX;
-    sweep_step_with_limit(live, maintenance, retain_from)
-}
-
 /// Does one step of a sweep. Returns `Clean` if there is nothing to sweep, and `Removed` after any
-/// progress. Returns `Pinned` while a snapshot is open, or while there are compacted revisions from
-/// `retain_from` on that still have all their records, which the archive may need.
+/// progress. Returns `Pinned` while a snapshot is open, or if the step would collect garbage of
+/// compacted revisions from `retain_from` on that are still complete, which the archive may need.
 pub(crate) fn sweep_step_with_limit(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
@@ -155,14 +157,22 @@ pub(crate) fn sweep_step_with_limit(
     }
 
     // Then remove it from the engine.
+    remove_backlog_slice(live, sweep)
+}
+
+/// Removes a slice of the backlog from the engine, unless a snapshot is open. This leaves the
+/// revisions that were compacted after the scan complete.
+fn remove_backlog_slice(
+    live: &LiveGeneration,
+    sweep: &mut SweepState,
+) -> Result<SweepStep, StoreFault> {
     let revisions = {
         // Snapshots are pinned under this lock too. So either the check below sees the pin, or the
         // snapshot waits until the removal that is queued here has been written.
-        let mut core = live.core.write();
-        if live.is_pinned() || core.must_retain_compacted(retain_from) {
+        let core = live.core.write();
+        if live.is_pinned() {
             return Ok(SweepStep::Pinned);
         }
-        core.mark_compacted_history_incomplete();
         // `completed_revision` is the compacted revision, if this slice completes its sweep.
         let (revisions, completed_revision) = sweep.next_slice();
         enqueue(
@@ -170,6 +180,7 @@ pub(crate) fn sweep_step_with_limit(
             StoreChange::Swept {
                 revisions: revisions.clone(),
                 completed_revision,
+                keep_authors_from: core.history_complete_from,
             },
         );
         revisions

@@ -66,9 +66,11 @@ pub(crate) enum StoreChange {
     IndexSaved { last_revision: i64, part_count: u32 },
     /// The compacted records at the sorted `revisions` are to be removed. If
     /// `completed_revision` is set, they are the last ones of the compaction at that revision.
+    /// The authors of revisions before `keep_authors_from` may be removed with them.
     Swept {
         revisions: Vec<Revision>,
         completed_revision: Option<i64>,
+        keep_authors_from: i64,
     },
     /// Other work, which has a batch of its own.
     Job(WriterJob),

@@ -102,15 +102,21 @@ impl SweepState {
         self.cursor = swept.next;
     }
 
-    /// Ends the round's scan if it has examined all keys or collected enough records, and sorts the
-    /// backlog for removal. Returns whether it did.
+    /// Ends the round's scan if it has examined all keys or collected enough records. Returns
+    /// whether it did.
     pub(crate) fn try_finish_scan(&mut self) -> bool {
         let is_finished = self.has_scanned_all || self.backlog.len() >= RECORDS_PER_ROUND;
-        self.is_scanning = !is_finished;
         if is_finished {
-            self.backlog.make_contiguous().sort_unstable();
+            self.finish_scan();
         }
         is_finished
+    }
+
+    /// Ends the round's scan, and sorts the backlog for removal. The next round continues with the
+    /// keys that this one has not examined.
+    pub(crate) fn finish_scan(&mut self) {
+        self.is_scanning = false;
+        self.backlog.make_contiguous().sort_unstable();
     }
 
     /// Takes the next revisions to remove from the backlog, sorted. If they complete the pass, also

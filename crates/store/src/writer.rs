@@ -30,8 +30,6 @@ use crate::{
     saved_index::{self, IndexStaleness, estimate_replay_ns},
 };
 
-/// The metric with the duration of writing a batch, which has etcd's name.
-pub const COMMIT_DURATION: &str = "etcd_disk_backend_commit_duration_seconds";
 /// How long to wait before writing to a full disk again.
 const NO_SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -155,9 +153,7 @@ impl EngineWriter {
         let mut has_warned = false;
         loop {
             let result = self.prepare_batch(items).and_then(|pending| {
-                let start = Instant::now();
                 self.engine.batch(&pending.batch)?;
-                metrics::histogram!(COMMIT_DURATION).record(start.elapsed());
                 Ok(pending)
             });
 
@@ -280,9 +276,10 @@ impl EngineWriter {
             StoreChange::Swept {
                 revisions,
                 completed_revision,
+                keep_authors_from,
             } => {
                 meta.swept_revision = completed_revision.unwrap_or(meta.swept_revision);
-                authors::remove_compacted(&*self.engine, meta.compacted, batch)?;
+                authors::remove_compacted(&*self.engine, *keep_authors_from, batch)?;
                 self.remove_records(revisions, pending)?;
             }
         }

@@ -135,7 +135,7 @@ fn describe_process_metrics() {
     );
     describe_histogram!(
         kv_store::COMMIT_DURATION,
-        "Duration of writing a batch to the store."
+        "Duration of committing writes to the store's files, including their syncs."
     );
     describe_histogram!(
         ROUND_TRIP,
@@ -367,5 +367,23 @@ mod tests {
             call_bucket.is_some_and(|line| line.ends_with("le=\"0.005\"} 1")),
             "{page}"
         );
+    }
+
+    #[test]
+    fn the_commit_histogram_measures_the_sync_of_the_store() {
+        use kv_store::{Batch, Engine, SledOptions, ValueLog};
+
+        let dir = tempfile::tempdir().unwrap();
+        let engine = ValueLog::open(dir.path(), &SledOptions::default()).unwrap();
+        let mut batch = Batch::default();
+        batch.put("key".into(), "value".into());
+        engine.batch(&batch).unwrap();
+
+        let recorder = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&recorder, || engine.sync().unwrap());
+
+        let page = recorder.handle().render();
+        let expected = format!("{}_count 1", kv_store::COMMIT_DURATION);
+        assert!(page.lines().any(|line| line == expected), "{page}");
     }
 }

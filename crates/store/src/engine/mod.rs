@@ -25,3 +25,6 @@ pub use value_log::ValueLog;
 // `ReadOnlyLog` reads a damaged engine for `quorate salvage`. `IndexCopy` selects the copy of the
 // engine's index that it uses.
 pub(crate) use value_log::salvage::{IndexCopy, ReadOnlyLog};
+
+/// The metric with the duration of making written batches durable, which has etcd's name.
+pub const COMMIT_DURATION: &str = "etcd_disk_backend_commit_duration_seconds";

@@ -4,7 +4,7 @@
 
 use std::ops::Bound;
 
-use kv_core::{Caller, Compact, DeleteRange, LeaseGrant, Put, Range};
+use kv_core::{Caller, Compact, DeleteRange, LeaseGrant, Position, Put, Range};
 use proptest::prelude::*;
 
 use super::*;
@@ -12,7 +12,7 @@ use crate::{
     Drive, Options, Scrub, SweepStep,
     codec::{self, Key},
     current::NEWEST_FORMAT,
-    internals,
+    internals, retained,
     sim::SimDir,
 };
 
@@ -220,6 +220,34 @@ fn block_is_rebuilt_from_partial_copies_on_several_peers() {
 
     assert_eq!(local.repair_from(&[&a, &b]).repaired_count, 1);
     local.assert_equals(&TestMember::with_keys_per_block(1));
+}
+
+#[test]
+fn a_repair_during_a_sweep_keeps_the_revisions_that_the_archive_needs() {
+    // More garbage than one step of a sweep removes, and more authors than one group holds.
+    let overwrites = vec![put(KEY_COUNT - 1); 1200];
+    let [local, peer] = [10, 10].map(TestMember::with_keys_per_block);
+    local.apply(&overwrites).unwrap();
+    peer.apply(&overwrites).unwrap();
+    local.compact();
+    local.store.sweep_step().unwrap();
+    assert!(local.store.live().maintenance.lock().sweep.has_backlog());
+
+    // A second compaction overtakes the archive.
+    let archived = Position {
+        revision: local.store.revision(),
+        index: local.store.applied().unwrap().index,
+    };
+    retained::limit_sweeps(&local.store, archived.revision);
+    local.apply(&overwrites).unwrap();
+    local.compact();
+
+    local.flip_bit_in_block(0);
+    assert_eq!(local.repair_from(&[&peer]).repaired_count, 1);
+
+    let unarchived = retained::changes(&local.store, archived, usize::MAX).unwrap();
+    assert_eq!(unarchived.records.len(), overwrites.len());
+    assert_eq!(unarchived.authors.len(), overwrites.len());
 }
 
 #[test]

@@ -5,8 +5,10 @@
 //! itself. The manifest is a second copy, from which the index can be rebuilt, and a checkpoint
 //! builds a new manifest. The digest is a hash of all entries of the index.
 
+use std::time::Instant;
+
 use super::{EngineError, ValueLog, checkpoint, writer_state::WriterState};
-use crate::engine::{Batch, guard::to_sync_error};
+use crate::engine::{Batch, COMMIT_DURATION, guard::to_sync_error};
 
 impl ValueLog {
     /// Whether there are enough pending writes for a commit.
@@ -25,6 +27,7 @@ impl ValueLog {
             return Ok(());
         }
 
+        let started_at = Instant::now();
         let synced = writer.appender.sync(&self.files).map_err(to_sync_error);
         self.guard.stop_writes_on_error(synced)?;
 
@@ -37,6 +40,7 @@ impl ValueLog {
         }
         self.add_to_manifest(writer, &batch)?;
         self.with_index(|index| index.batch(&batch))?;
+        metrics::histogram!(COMMIT_DURATION).record(started_at.elapsed());
 
         // Take the map out first, so that it is freed after the lock is released.
         let committed = std::mem::take(&mut self.memory_index.write().pending);
