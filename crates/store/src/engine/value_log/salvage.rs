@@ -114,9 +114,11 @@ impl ReadOnlyLog {
             let has_snapshot = !matches!(copy, IndexCopy::SledSegments(_));
             let copied_mib = copy_sled(&original, scratch, has_snapshot)? >> 20;
             // Without the `COMPLETE` marker, the index may be an unfinished rebuild. Without its
-            // snapshot, it may be a mixture of states. Either can lack entries.
-            let can_be_complete = has_snapshot && original.join("COMPLETE").exists();
+            // snapshot, it may be a mixture of states. Either can lack entries. Format 2 has
+            // neither rebuilds nor the marker.
             let sled_stores_values = *copy == IndexCopy::OnlySled;
+            let is_finished = sled_stores_values || original.join("COMPLETE").exists();
+            let can_be_complete = has_snapshot && is_finished;
             let timeout = SLED_TIMEOUT + Duration::from_secs(copied_mib);
             read_sled_with_timeout(scratch, sled_stores_values, timeout)
                 .map(|(image, is_complete)| (image, is_complete && can_be_complete))
@@ -334,5 +336,28 @@ fn none_if_damaged<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
     match opened {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
         opened => Ok(opened.ok()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_intact_engine_of_format_2_is_complete() {
+        let [dir, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let sled = SledEngine::open(dir.path(), &SledOptions::default()).unwrap();
+        let mut batch = Batch::default();
+        batch.put("key".into(), "value".into());
+        sled.batch(&batch).unwrap();
+        sled.sync().unwrap();
+        drop(sled);
+
+        let copies = IndexCopy::list(dir.path()).unwrap();
+        assert_eq!(copies, [IndexCopy::OnlySled]);
+        let log = ReadOnlyLog::open(dir.path(), &copies[0], scratch.path());
+        let log = log.unwrap().unwrap();
+        assert_eq!(log.get(b"key").unwrap(), Some("value".into()));
+        assert!(log.is_complete);
     }
 }
