@@ -219,6 +219,20 @@ const fn outcome_unknown(name: &'static str, message: &'static str) -> ErrorInfo
     }
 }
 
+/// Describes the same error in a call that has written something. Proxies repeat a request after
+/// the status 503, so that status is replaced.
+fn with_unknown_outcome(info: ErrorInfo) -> ErrorInfo {
+    let http = match info.http {
+        StatusCode::SERVICE_UNAVAILABLE => StatusCode::GATEWAY_TIMEOUT,
+        other => other,
+    };
+    ErrorInfo {
+        http,
+        executed: ExecutionStatus::Unknown,
+        ..info
+    }
+}
+
 impl ApiError {
     /// The error as clients see it.
     pub fn info(&self) -> ErrorInfo {
@@ -359,10 +373,7 @@ impl ApiError {
                 "election: no leader",
             ),
             ApiError::UnexpectedResponse => UNEXPECTED_RESPONSE,
-            ApiError::AfterWrite(error) => ErrorInfo {
-                executed: ExecutionStatus::Unknown,
-                ..error.info()
-            },
+            ApiError::AfterWrite(error) => with_unknown_outcome(error.info()),
         }
     }
 
@@ -850,6 +861,15 @@ mod tests {
 
             let retried_by_proxies = info.http == StatusCode::SERVICE_UNAVAILABLE;
             assert!(!(retried_by_proxies && may_have_been_executed), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn an_error_after_a_write_does_not_invite_a_retry() {
+        for error in all_errors() {
+            let info = error.after_write().info();
+            assert_eq!(info.executed, ExecutionStatus::Unknown, "{info:?}");
+            assert_ne!(info.http, StatusCode::SERVICE_UNAVAILABLE, "{info:?}");
         }
     }
 
