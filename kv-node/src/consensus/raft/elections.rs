@@ -196,6 +196,7 @@ impl ElectionTimer {
             };
             self.has_abandoned_leader = false;
         }
+        self.is_idle = has_new_activity && self.is_leader_healthy(input);
     }
 
     /// Whether a leader is connected, and its last heartbeat is recent.
@@ -208,9 +209,7 @@ impl ElectionTimer {
 
     /// Decides what to do at `now`. `jitter` is a random number between 0 and 1.
     fn decide(&mut self, now: Duration, input: &TimerInput, jitter: f64) -> ElectionAction {
-        let has_new_activity = input.activity.count != self.last_activity_count;
         self.advance(now, input);
-        self.is_idle = has_new_activity && self.is_leader_healthy(input);
 
         if input.may_campaign
             && self.quiet_for >= self.campaign_timeout(input) + self.effective_campaign_delay(input)
