@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kv_archive::internals::ParentHistory;
 use kv_core::{
-    Caller, Command, Source, StandbyChange,
+    Caller, Command, Source, StandbyChange, StandbyError,
     internals::{Amendment, Epoch, Lineage, LogCommand, Role},
 };
 use tokio::time::Instant;
@@ -34,8 +34,27 @@ pub(crate) enum ConfigChangeError {
     NotUpgraded,
     #[error("this cluster does not take the change: {0}")]
     Propose(ProposeError),
+    #[error("an earlier change of this cluster's configuration was still being applied")]
+    Overtaken,
     #[error(transparent)]
     Refused(#[from] kv_core::Error),
+}
+
+impl ConfigChangeError {
+    /// The error for an entry that the state machine has refused.
+    ///
+    /// The state machine reports an outdated amendment as a competing cutover. But an amendment
+    /// without a command has merely lost to another one, such as that of a cancelled replication
+    /// step, which a slow disk applies late.
+    fn from_refusal(log_command: &LogCommand<'_>, error: kv_core::Error) -> ConfigChangeError {
+        match (log_command, error) {
+            (
+                LogCommand::Amend(Amendment { command: None, .. }),
+                kv_core::Error::Standby(StandbyError::OtherCutover),
+            ) => ConfigChangeError::Overtaken,
+            _ => ConfigChangeError::Refused(error),
+        }
+    }
 }
 
 impl From<ProposeError> for ConfigChangeError {
@@ -126,7 +145,8 @@ impl Node {
         let outcome = self
             .propose_as_leader(log_command, term, Instant::now() + APPLY_TIMEOUT)
             .await?;
-        Ok(outcome.result.map(drop)?)
+        let result = outcome.result.map(drop);
+        result.map_err(|error| ConfigChangeError::from_refusal(log_command, error))
     }
 
     /// Applies a standby change, atomically with a cluster configuration amendment if all members
@@ -225,5 +245,29 @@ impl Node {
             .propose_amendment(amendment, deadline)
             .await?;
         Ok(outcome.result.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_amendment_with_a_command_reports_another_cutover() {
+        let refuse = |command| {
+            let amendment = LogCommand::Amend(Amendment {
+                expected: "outdated".into(),
+                cluster_config: "new".into(),
+                command,
+            });
+            ConfigChangeError::from_refusal(&amendment, StandbyError::OtherCutover.into())
+        };
+
+        assert!(matches!(refuse(None), ConfigChangeError::Overtaken));
+        let abandon = standby_command(StandbyChange::Abandon { id: 1 });
+        assert!(matches!(
+            refuse(Some(abandon)),
+            ConfigChangeError::Refused(_)
+        ));
     }
 }
