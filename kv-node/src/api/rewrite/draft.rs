@@ -24,6 +24,9 @@ pub(super) enum KeyGuard {
     Value(KeyValue),
     /// The key has a lease. Leased keys may be created, changed and deleted anywhere between the
     /// nearest keys without a lease. This is only checked within a guarded range.
+    ///
+    /// If all of them disappear, the rewrite has to be planned again, because a comparison cannot
+    /// tell an empty range from a key without a lease.
     Leased,
 }
 

@@ -323,6 +323,21 @@ fn import_tolerates_concurrent_writes_to_unchanged_and_leased_keys() {
 }
 
 #[test]
+fn import_succeeds_on_a_retry_if_the_last_leased_key_has_expired() {
+    let store = store_after([grant(LEASE_ID), put("a3/lock", "1", LEASE_ID)]);
+    let stale_txn = plan_txn(&store, &pruning_import()).unwrap();
+    apply(&store, revoke(LEASE_ID));
+
+    assert!(!apply_txn(&store, stale_txn));
+    assert!(apply_txn(
+        &store,
+        plan_txn(&store, &pruning_import()).unwrap()
+    ));
+    let keys: Vec<_> = keys_at(&store, CURRENT).into_keys().collect();
+    assert_eq!(keys, ["a1", "a2"]);
+}
+
+#[test]
 fn undo_succeeds_after_a_lease_was_revoked() {
     // Revision 2 writes "good", and revision 3, which is undone, writes "bad". The lease of "good"
     // has ended, so the undo deletes the key instead of restoring it.
