@@ -220,7 +220,7 @@ impl LogSurvey {
         // Allow more time for a long summary. A member that is far behind follows no leader until
         // it has received it, so it must arrive even over a slow link.
         let term_count = log.as_ref().map_or(0, |log| log.terms.len());
-        let call_timeout = self.timeout * (1 + term_count / TERMS_PER_EXTRA_TIMEOUT) as u32;
+        let call_timeout = timeout_for_terms(self.timeout, term_count);
 
         let message = &RequestWithLogSummary { request, log };
         let call =
@@ -297,5 +297,22 @@ impl LogSurvey {
         let hello = self.client.hello(url).await?;
         let local_entry = hello.members.get(&identity.node_id);
         Ok(local_entry.is_none_or(|member| member.client_urls.is_empty()))
+    }
+}
+
+/// The timeout of a call that carries this many terms.
+fn timeout_for_terms(base_timeout: Duration, term_count: usize) -> Duration {
+    base_timeout * (1 + term_count / TERMS_PER_EXTRA_TIMEOUT) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timeout_grows_with_the_summary_of_terms() {
+        let seconds = [0, 127, 128, 4096]
+            .map(|term_count| timeout_for_terms(Duration::from_secs(1), term_count).as_secs());
+        assert_eq!(seconds, [1, 1, 2, 33]);
     }
 }

@@ -117,6 +117,17 @@ fn internal_error(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
 
+/// The parts of the ascending `spans` from the revision `next` on. `None` if those are all of them,
+/// so that the fetch would never end.
+fn spans_of_next_page(spans: &[RevisionSpan], next: Revision) -> Option<Vec<RevisionSpan>> {
+    let remaining: Vec<_> = spans
+        .iter()
+        .filter(|span| span.end > next)
+        .map(|span| span.start.max(next)..span.end)
+        .collect();
+    (remaining != spans).then_some(remaining)
+}
+
 /// What a peer can provide for a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepairOffer {
@@ -210,7 +221,7 @@ impl RepairPeers {
     ) -> bool {
         let mut spans = spans.to_vec();
         let fetch_pages = async {
-            while let Some(start) = spans.first().map(|span| span.start) {
+            while !spans.is_empty() {
                 let response = self
                     .call(member, spans.clone(), with_values)
                     .await
@@ -222,15 +233,8 @@ impl RepairPeers {
                 let Some(next) = response.next else {
                     break;
                 };
-                if next <= start {
-                    return Err(internal_error("its next page repeats the previous one"));
-                }
-
-                // Request only the revisions from `next` on.
-                spans.retain(|span| span.end > next);
-                for span in &mut spans {
-                    span.start = span.start.max(next);
-                }
+                spans = spans_of_next_page(&spans, next)
+                    .ok_or_else(|| internal_error("its next page repeats the previous one"))?;
             }
             Ok::<(), Status>(())
         };
@@ -263,5 +267,24 @@ impl RepairPeers {
         self.client
             .call(url, CALL_NAME, &request, RECORDS_TIMEOUT)
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_next_page_must_make_progress() {
+        let at = |main| Revision { main, sub: 0 };
+        let spans = [at(2)..at(4), at(6)..at(9), at(12)..at(13)];
+
+        assert_eq!(spans_of_next_page(&spans, at(1)), None);
+        assert_eq!(spans_of_next_page(&spans, at(2)), None);
+        assert_eq!(
+            spans_of_next_page(&spans, at(7)),
+            Some(vec![at(7)..at(9), at(12)..at(13)])
+        );
+        assert_eq!(spans_of_next_page(&spans, at(13)), Some(Vec::new()));
     }
 }

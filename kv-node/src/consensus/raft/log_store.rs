@@ -371,3 +371,28 @@ fn append_with_early_ack(
     callback.io_completed(Ok(()));
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use kv_wal::{Options, Position, sim::SimDisk};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn applying_a_range_that_is_entirely_purged_fails() {
+        let (wal, _) = Wal::open(Arc::new(SimDisk::new()), Options::default()).unwrap();
+        let entries = (1..=3).map(|index| kv_wal::Entry {
+            position: Position::new(1, index),
+            payload: "command".into(),
+        });
+        wal.append(entries.collect(), |_| {});
+        wal.purge(Position::new(1, 2), |_| {});
+        let mut log = LogStore::new(wal);
+
+        for (range, expected) in [(1..3, &[false, false][..]), (3..4, &[true])] {
+            let results = log.entries_stream(range).await.map(|entry| entry.is_ok());
+            assert_eq!(results.collect::<Vec<_>>().await, expected);
+        }
+    }
+}
