@@ -20,11 +20,11 @@ use rustyline::{Config, Context, Editor, Helper};
 use super::groups::with_grouped_help;
 use super::{
     args::{Action, BenchAction, Cli},
-    bench::BenchCommand,
     commands::CommandResult,
     exit::{Exit, Failure},
     global::{Global, GlobalArgs},
     help::{concise::with_concise_help, suggestions::with_safe_suggestions},
+    interrupts::cancel_unless_handled,
     lines::{LineSource, SharedStdin},
     words::{self, shell},
 };
@@ -263,31 +263,17 @@ async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit 
         cli.global.is_password_from_file = global.is_password_from_file;
     }
 
-    // These commands handle interrupts themselves. For example, a migration that ended halfway
-    // would leave etcd rejecting writes, and during an edit, Ctrl-C is meant for the editor.
-    let handles_interrupts = matches!(
-        cli.action,
-        Some(
-            Action::Lock(_)
-                | Action::Elect(_)
-                | Action::Migrate(_)
-                | Action::Edit(_)
-                | Action::Check(_)
-                | Action::Bench(BenchAction::Basic(BenchCommand::Watch(_)))
-        )
-    );
-    let command = execute(cli);
-    if handles_interrupts {
-        return command.await;
-    }
-
-    tokio::select! {
-        exit = command => exit,
-        Ok(()) = tokio::signal::ctrl_c() => {
-            errln!("interrupted");
-            Exit::Other
+    let ctrl_c = async {
+        if tokio::signal::ctrl_c().await.is_err() {
+            // Without a handler, the signal ends the whole process.
+            std::future::pending::<()>().await;
         }
-    }
+    };
+    let exit = cancel_unless_handled(execute(cli), ctrl_c).await;
+    exit.unwrap_or_else(|| {
+        errln!("interrupted");
+        Exit::Other
+    })
 }
 
 /// The arguments of this process without the word `repl`.
