@@ -15,9 +15,9 @@ impl Cli {
     /// # Errors
     /// If the command line is invalid, or asks for help.
     pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
-        let parser =
-            with_concise_help(with_grouped_help(Cli::parser(program))).version(version.to_owned());
-        Cli::from_arg_matches(&parse_with_warnings(&parser, arguments)?)
+        let parser = Cli::parser(program).version(version.to_owned());
+        let with_help = |parser| with_concise_help(with_grouped_help(parser));
+        Cli::from_arg_matches(&parse_with_lazy_help(parser, with_help, arguments)?)
     }
 
     /// For `arguments` that [`Cli::read`] has rejected: if they are a `snapshot restore`, marks
@@ -30,6 +30,28 @@ impl Cli {
     }
 }
 
+/// Like [`parse_with_warnings`]. `with_help` renders parts of the help, which would slow down every
+/// command, so it is only applied if the line is invalid or asks for help.
+fn parse_with_lazy_help(
+    parser: clap::Command,
+    with_help: impl FnOnce(clap::Command) -> clap::Command,
+    arguments: &[OsString],
+) -> Result<ArgMatches, clap::Error> {
+    let mut warnings = misspelled_variable_warnings();
+    let Ok(matches) = parse_in_either_order(&parser, arguments, &mut warnings) else {
+        return parse_with_warnings(&with_help(parser), arguments);
+    };
+
+    print_warnings(&warnings);
+    Ok(matches)
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        errln!("warning: {warning}");
+    }
+}
+
 /// Parses a command line, and prints the warnings about it.
 pub(super) fn parse_with_warnings(
     parser: &clap::Command,
@@ -37,9 +59,7 @@ pub(super) fn parse_with_warnings(
 ) -> Result<ArgMatches, clap::Error> {
     let mut warnings = misspelled_variable_warnings();
     let matches = parse_in_either_order(parser, arguments, &mut warnings);
-    for warning in &warnings {
-        errln!("warning: {warning}");
-    }
+    print_warnings(&warnings);
 
     // Replaces clap's suggestions, so that a typing error never leads to a dangerous command.
     matches.map_err(|error| {
@@ -157,6 +177,19 @@ mod tests {
                 Err(ErrorKind::UnknownArgument),
                 "{invalid}"
             );
+        }
+    }
+
+    #[test]
+    fn help_is_rendered_only_if_it_is_needed() {
+        let no_help = |_| panic!("the help was rendered");
+        let valid = ["q", "get", "key"].map(OsString::from);
+        assert!(parse_with_lazy_help(Cli::parser("q"), no_help, &valid).is_ok());
+
+        let help = Cli::read("q", "1", &["q", "--help"].map(OsString::from)).unwrap_err();
+        let help = help.to_string();
+        for text in ["\nKeys:\n", "--endpoints", "q help options"] {
+            assert!(help.contains(text), "{text}: {help}");
         }
     }
 }
