@@ -24,7 +24,7 @@ mod version;
 use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
-use kv_cli::internals::BUILD_WARNING as UNOPTIMIZED_BUILD_WARNING;
+use kv_cli::internals::{BUILD_WARNING as UNOPTIMIZED_BUILD_WARNING, few_worker_threads};
 use kv_node::cli::LogArgs;
 use kv_process::{
     child::EXIT_WITH_PARENT, errln, internals::configured_threads,
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
     let mut invocation = cli::parse();
     let threads = match &mut invocation {
         Invocation::Main(command, warnings) => worker_threads(command, warnings),
-        Invocation::Client(_) => None,
+        Invocation::Client(client) => client.worker_threads(),
     };
 
     let result = kv_process::run(threads, execute(invocation));
@@ -85,7 +85,10 @@ fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<u
             .then(non_blocking_worker_threads),
         // `quorate announce` runs beside every instance of a service, and it mostly waits.
         MainCommand::Announce(_) => Some(MAIN_THREAD_ONLY),
-        _ => None,
+        // A chaos run generates load.
+        #[cfg(feature = "demo")]
+        MainCommand::Chaos(_) => None,
+        _ => few_worker_threads(),
     }
 }
 

@@ -62,6 +62,7 @@ mod script;
 mod snapshot;
 mod standby;
 mod text;
+mod threads;
 mod tls;
 mod top;
 mod transport;
@@ -115,5 +116,6 @@ pub mod internals {
     pub use crate::help::{
         completion::completion, concise::with_concise_help, suggestions::with_safe_suggestions,
     };
+    pub use crate::threads::few_worker_threads;
     pub use crate::unoptimized::BUILD_WARNING;
 }

@@ -19,8 +19,7 @@ fn main() -> ExitCode {
 
     // Sets up logging. `RUST_LOG` overrides the level.
     kv_process::log(kv_process::log_filter_of_env(cli.log_level()));
-    let worker_threads = None; // The default number.
-    kv_process::run(worker_threads, cli.run()).unwrap_or_else(|error| {
+    kv_process::run(cli.worker_threads(), cli.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");
         ExitCode::FAILURE
     })
