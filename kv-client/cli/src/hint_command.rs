@@ -11,14 +11,15 @@ use std::path::Path;
 
 use kv_client::{internals::ZERO_KEY, prefix_end};
 use kv_process::shell;
+use kv_proto::cluster::{Cluster, Problem};
 
-use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
+use crate::{caller::Caller, global::Global, program::NODE_PROGRAM, words};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// The subcommands that nodes suggest in `status` and that need connection flags.
-const CLIENT_SUBCOMMANDS: [&str; 8] = [
-    "alarm", "compact", "defrag", "get", "lease", "member", "quota", "top",
+const CLIENT_SUBCOMMANDS: [&str; 9] = [
+    "alarm", "compact", "defrag", "get", "import", "lease", "member", "quota", "top",
 ];
 
 /// The program and the flags with which this command reached its cluster.
@@ -42,6 +43,26 @@ impl HintCommandBuilder {
         }
     }
 
+    /// A builder for the remedies in a report, which need the root role. If the report shows that
+    /// the user lacks it, the commands ask for root's credentials instead of repeating the user's.
+    pub(crate) fn for_remedies(
+        global: &Global,
+        caller: Caller,
+        report: &Cluster,
+    ) -> HintCommandBuilder {
+        let builder = HintCommandBuilder::new(global, caller);
+        // Without a leader, a node hides the busiest prefixes from root too.
+        if !report.hides_busiest || report.leader.is_none() {
+            return builder;
+        }
+
+        let flags = endpoints_flag(global).into_iter().chain(root_flags(global));
+        HintCommandBuilder {
+            flags: flags.collect(),
+            ..builder
+        }
+    }
+
     /// A complete command line. `words` are already quoted.
     pub(crate) fn command(&self, words: &str) -> String {
         let mut line: Vec<&str> = self.program.as_deref().into_iter().collect();
@@ -60,25 +81,51 @@ impl HintCommandBuilder {
         )
     }
 
-    /// Adds the connection flags to a remedy, the command line that `status` suggests for a
-    /// problem. Nodes cannot add them, because they do not know how a client reaches them.
-    pub(crate) fn complete_remedy(&self, line: &str) -> String {
+    /// Adds the connection flags to the commands that a node suggests for a problem. Nodes cannot
+    /// add them, because they do not know how a client reaches them.
+    pub(crate) fn complete_problem(&self, problem: &mut Problem) {
+        problem.fix = self.complete_advice(&problem.fix);
+        if let Some(command) = &mut problem.command {
+            *command = self.complete_remedy(command);
+        }
+    }
+
+    /// Completes a command line, whose steps are joined with `&&`.
+    fn complete_remedy(&self, line: &str) -> String {
         let steps: Vec<_> = line
             .split(" && ")
-            .map(|step| self.add_connection_flags(step))
+            .map(|step| match client_arguments(step) {
+                Some(arguments) => self.command(arguments),
+                None => step.to_owned(),
+            })
             .collect();
         steps.join(" && ")
     }
 
-    fn add_connection_flags(&self, step: &str) -> String {
-        match step.split(' ').collect::<Vec<_>>()[..] {
-            [NODE_PROGRAM, name, ..] if CLIENT_SUBCOMMANDS.contains(&name) => {
-                let after_program = &step[NODE_PROGRAM.len() + 1..];
-                self.command(after_program)
+    /// Completes the commands that a text has in backquotes. They keep the program's name, like the
+    /// commands for nodes beside them.
+    fn complete_advice(&self, text: &str) -> String {
+        let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
+        for quoted in parts.iter_mut().skip(1).step_by(2) {
+            // A backquote in a member's name ends the part inside a quoted argument.
+            let is_whole_command = words::shell::split(quoted).is_ok();
+            let is_for_another_cluster = quoted.contains(" --endpoints ");
+            if client_arguments(quoted).is_some() && is_whole_command && !is_for_another_cluster {
+                quoted.extend(self.flags.iter().map(|flag| format!(" {flag}")));
             }
-            _ => step.to_owned(),
         }
+        parts.join("`")
     }
+}
+
+/// What follows the program's name, if a node's suggestion is a command that needs connection
+/// flags.
+fn client_arguments(command: &str) -> Option<&str> {
+    let arguments = command.strip_prefix(NODE_PROGRAM)?.strip_prefix(' ')?;
+    let subcommand = arguments.split(' ').next()?;
+    CLIENT_SUBCOMMANDS
+        .contains(&subcommand)
+        .then_some(arguments)
 }
 
 /// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it.
@@ -103,6 +150,19 @@ fn tls_flags(global: &Global) -> Vec<String> {
 
     if tls.insecure_skip_tls_verify {
         flags.push("--insecure-skip-tls-verify".to_owned());
+    }
+    flags
+}
+
+/// The TLS and login flags with which root would authenticate in the same way as the current user.
+fn root_flags(global: &Global) -> Vec<String> {
+    let mut flags = tls_flags(global);
+    let has_user = global.user.as_deref().is_some_and(|user| !user.is_empty());
+    if has_user || global.transport.has_token() {
+        flags.push("--user=root".to_owned());
+    } else if global.tls.cert.is_some() {
+        flags.retain(|flag| !flag.starts_with("--cert=") && !flag.starts_with("--key="));
+        flags.extend(["--cert=ROOT_CERT", "--key=ROOT_KEY"].map(str::to_owned));
     }
     flags
 }
@@ -169,7 +229,10 @@ fn shell_quote_key(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsString;
+
     use super::*;
+    use crate::{args::Cli, overview::tests::sample_cluster};
 
     #[test]
     fn every_client_command_of_a_remedy_gets_the_flags() {
@@ -185,5 +248,50 @@ mod tests {
         for other in ["quorate recover --help", "systemctl restart quorate-node"] {
             assert_eq!(builder.complete_remedy(other), other);
         }
+    }
+
+    #[test]
+    fn client_commands_within_sentences_get_the_flags() {
+        let builder = HintCommandBuilder {
+            program: None,
+            flags: vec!["--endpoints=a:1".to_owned()],
+        };
+
+        assert_eq!(
+            builder.complete_advice("Run `quorate member remove 3`, then `quorate import f`."),
+            "Run `quorate member remove 3 --endpoints=a:1`, then `quorate import f --endpoints=a:1`."
+        );
+        for other in [
+            "Run `quorate standby promote` on the other cluster.",
+            "Run `quorate get k --endpoints http://SPARE > f`.",
+            "Run `quorate member add 'a`b'`.",
+            "quorate top shows it.",
+        ] {
+            assert_eq!(builder.complete_advice(other), other);
+        }
+    }
+
+    #[test]
+    fn remedies_name_root_only_if_the_user_lacks_its_role() {
+        let remedy = |flags: &str, hides_busiest, has_leader: bool| {
+            let line = format!("q status {flags}");
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let global = Cli::read("q", "1", &arguments).unwrap().global;
+            let report = Cluster {
+                hides_busiest,
+                leader: has_leader.then(|| "1".to_owned()),
+                ..sample_cluster()
+            };
+            HintCommandBuilder::for_remedies(&global, Caller::Prompt, &report)
+                .complete_remedy("quorate compact 7")
+        };
+
+        assert_eq!(remedy("--user=ada:x", false, true), "compact 7 --user=ada");
+        assert_eq!(remedy("--user=ada:x", true, false), "compact 7 --user=ada");
+        assert_eq!(remedy("--user=bob:x", true, true), "compact 7 --user=root");
+        assert_eq!(
+            remedy("--cacert=/ca --cert=/bob --key=/bob-key", true, true),
+            "compact 7 --cacert=/ca --cert=ROOT_CERT --key=ROOT_KEY"
+        );
     }
 }

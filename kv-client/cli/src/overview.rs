@@ -25,6 +25,7 @@ use super::{
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
     global::WriteOut,
+    hint_command::HintCommandBuilder,
     output::{new_table, print},
     text::escape_report,
 };
@@ -150,14 +151,10 @@ impl Session {
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(endpoint_findings);
-                // Suggested commands get this client's connection flags, which the node cannot
-                // know.
-                let hint_builder = self.hint_builder();
-                for command in findings
-                    .iter_mut()
-                    .filter_map(|finding| finding.problem.command.as_mut())
-                {
-                    *command = hint_builder.complete_remedy(command);
+                let hint_builder =
+                    HintCommandBuilder::for_remedies(&self.global, self.caller, &cluster);
+                for finding in &mut findings {
+                    hint_builder.complete_problem(&mut finding.problem);
                 }
                 print(
                     format_report(&escape_report(&cluster), &findings)

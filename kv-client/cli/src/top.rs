@@ -27,6 +27,7 @@ use super::{
     commands::{CommandResult, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure, rejection_code},
+    hint_command::HintCommandBuilder,
     members::parse_member,
     output::print,
     snapshot,
@@ -91,11 +92,8 @@ impl Session {
             cluster = client.cluster().await?;
         }
 
-        let mut screen = Screen {
-            // Escape the control characters in the report's texts before they reach the terminal.
-            cluster: escape_report(&cluster),
-            ..Screen::default()
-        };
+        let mut screen = Screen::default();
+        self.show_report(&mut screen, cluster);
         let screen_text = render_screen(&mut screen, ONCE_SCREEN_SIZE, SystemTime::now());
         // Leave out the help for keyboard shortcuts in the last lines.
         let lines: Vec<&str> = screen_text
@@ -134,10 +132,7 @@ impl Session {
 
             tokio::select! {
                 Some(report) = reports.recv() => match report {
-                    Ok(cluster) => {
-                        screen.cluster = escape_report(&cluster);
-                        screen.report_error = None;
-                    }
+                    Ok(cluster) => self.show_report(&mut screen, cluster),
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.awaits_first_report() => {}
                     // A rejection ends `top` only before the first report. Later, it may be
@@ -154,6 +149,19 @@ impl Session {
                 Some(result) = actions.next() => screen.message = result.unwrap_or_else(|failure| failure.message),
             }
         }
+    }
+
+    /// Puts a report on the screen, with this client's connection flags in the suggested commands.
+    fn show_report(&self, screen: &mut Screen, mut cluster: Cluster) {
+        let hint_builder = HintCommandBuilder::for_remedies(&self.global, self.caller, &cluster);
+        for problem in &mut cluster.problems {
+            hint_builder.complete_problem(problem);
+        }
+
+        // Escape the control characters in the report's texts before they reach the terminal.
+        screen.cluster = escape_report(&cluster);
+        screen.status_command = self.hint_builder().command("status");
+        screen.report_error = None;
     }
 
     /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials
@@ -281,4 +289,33 @@ fn spawn_key_reader() -> mpsc::Receiver<KeyEvent> {
         }
     });
     keys
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+    use crate::{args::Cli, caller::Caller, overview::tests::sample_cluster};
+
+    #[tokio::test]
+    async fn suggested_commands_have_the_connection_flags() {
+        let arguments = ["q", "top", "--endpoints=127.0.0.1:1"].map(OsString::from);
+        let global = Cli::read("q", "1", &arguments).unwrap().global;
+        let session = Session {
+            caller: Caller::Prompt,
+            ..Session::new(&global).unwrap()
+        };
+        let mut cluster = sample_cluster();
+        cluster.problems = vec![cluster.problems[0].clone(); 4];
+
+        let mut screen = Screen::default();
+        session.show_report(&mut screen, cluster);
+
+        let text = render_screen(&mut screen, ONCE_SCREEN_SIZE, SystemTime::UNIX_EPOCH);
+        for command in ["member remove 3", "1 more: status"] {
+            let expected = format!("{command} --endpoints=127.0.0.1:1\n");
+            assert!(text.contains(&expected), "{text}");
+        }
+    }
 }

@@ -48,7 +48,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     let cluster = &screen.cluster;
     let table_height = cluster.members.len() as u16 + 1; // One line is the header.
     let width = usize::from(frame.area().width);
-    let mut problems = problem_lines(cluster, width);
+    let mut problems = problem_lines(cluster, &screen.status_command, width);
     let reserved_height = HEADLINE_HEIGHT + table_height + DETAILS_HEIGHT + KEY_HELP.len() as u16;
     problems.truncate(frame.area().height.saturating_sub(reserved_height).into());
 
@@ -146,7 +146,7 @@ fn draw_events(frame: &mut Frame<'_>, cluster: &Cluster, now: SystemTime, area: 
 }
 
 /// The first problems, and what to do about the most urgent one.
-fn problem_lines(cluster: &Cluster, width: usize) -> Vec<Line<'static>> {
+fn problem_lines(cluster: &Cluster, status_command: &str, width: usize) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     for (index, problem) in cluster.problems.iter().take(PROBLEMS_MAX).enumerate() {
         let text = wrap_text(&problem.text, width).into_iter();
@@ -161,11 +161,8 @@ fn problem_lines(cluster: &Cluster, width: usize) -> Vec<Line<'static>> {
 
     let hidden_count = cluster.problems.len().saturating_sub(PROBLEMS_MAX);
     if hidden_count > 0 {
-        lines.push(
-            format!("{hidden_count} more: quorate status")
-                .yellow()
-                .into(),
-        );
+        let text = wrap_text(&format!("{hidden_count} more: {status_command}"), width);
+        lines.extend(text.into_iter().map(|line| Line::from(line.yellow())));
     }
     lines
 }
@@ -429,5 +426,17 @@ mod tests {
         screen.cluster.members[0].name = "東京".to_owned();
         let screen_text = render_screen(&mut screen, ONCE_SCREEN_SIZE, UNIX_EPOCH);
         assert!(screen_text.contains("\n東京     voter "), "{screen_text}");
+    }
+
+    #[test]
+    fn a_long_headline_keeps_the_term() {
+        let mut screen = sample_screen();
+        screen
+            .cluster
+            .summary
+            .insert_str(0, "Reads and writes work. ");
+        let screen_text = render_screen(&mut screen, ONCE_SCREEN_SIZE, UNIX_EPOCH);
+        let headline = screen_text.lines().take(2).collect::<Vec<_>>().join(" ");
+        assert!(headline.ends_with("n2 leads in term 5"), "{screen_text}");
     }
 }

@@ -13,6 +13,8 @@ use crate::overview::member_name;
 #[derive(Default)]
 pub(super) struct Screen {
     pub(super) cluster: Cluster,
+    /// The command that lists the problems for which the screen has no room.
+    pub(super) status_command: String,
     pub(super) table_state: TableState,
     /// The peer URL of a new member, while it is typed.
     pub(super) peer_url_input: Option<String>,
