@@ -40,9 +40,9 @@ impl Session {
         // Keys are printed as text, or in hexadecimal with `--hex`.
         let notation = self.global.notation();
         let text = lines.iter().map(|line| match line {
-            ListingLine::Key(key) => format!("{}\n", notation.key(key)),
+            ListingLine::Key(key) => format!("{}\n", notation.listed_key(key)),
             ListingLine::Folder { prefix, key_count } => {
-                format!("{}  ({key_count} keys)\n", notation.key(prefix))
+                format!("{}  ({key_count} keys)\n", notation.listed_key(prefix))
             }
         });
         print(text.collect::<String>())?;

@@ -227,7 +227,7 @@ fn describe_change(change: &Change) -> String {
     plain(format!(
         "{}d {}{object}",
         change.action,
-        text::format_key(&change.key.0)
+        text::format_listed_key(&change.key.0)
     ))
 }
 

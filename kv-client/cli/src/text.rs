@@ -27,6 +27,14 @@ impl Notation {
         }
     }
 
+    /// A key in a list that only people read.
+    pub(crate) fn listed_key(self, bytes: &[u8]) -> Cow<'_, str> {
+        match self {
+            Notation::Text => format_listed_key(bytes),
+            Notation::Hex => self.key(bytes),
+        }
+    }
+
     pub(crate) fn value(self, bytes: &[u8]) -> Cow<'_, str> {
         match self {
             Notation::Text => format_value(bytes),
@@ -39,6 +47,17 @@ impl Notation {
 /// a prefix. A terminal would interpret control characters.
 pub(crate) fn format_key(bytes: &[u8]) -> Cow<'_, str> {
     text_or_base64(bytes, |c| c.is_control())
+}
+
+/// Like [`format_key`], for lists that people read. A key that begins or ends with white space is
+/// quoted, because it would look like the key without it.
+pub(crate) fn format_listed_key(bytes: &[u8]) -> Cow<'_, str> {
+    let text = format_key(bytes);
+    if text.trim() == text {
+        text
+    } else {
+        Cow::Owned(quoted(bytes))
+    }
 }
 
 /// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return
@@ -156,7 +175,7 @@ pub(crate) fn format_binary_size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{format_key, format_size, format_value, quoted};
+    use super::{format_key, format_listed_key, format_size, format_value, quoted};
 
     #[test]
     fn printable_text_is_unchanged() {
@@ -204,6 +223,18 @@ mod tests {
             (999_960, "1000 kB"),
         ] {
             assert_eq!(format_size(bytes), expected);
+        }
+    }
+
+    #[test]
+    fn a_listed_key_is_quoted_if_it_begins_or_ends_with_a_space() {
+        for (key, expected) in [
+            ("a b", "a b"),
+            ("a ", r#""a ""#),
+            (" a", r#"" a""#),
+            ("a\u{a0}", r#""a\u00a0""#),
+        ] {
+            assert_eq!(format_listed_key(key.as_bytes()), expected);
         }
     }
 }

@@ -113,7 +113,7 @@ pub(super) fn format_changes(report: &Report) -> String {
 }
 
 fn format_change(change: &Change) -> String {
-    let key = escape_controls(text::format_key(&change.key.0));
+    let key = escape_controls(text::format_listed_key(&change.key.0));
     // In an undo, this is a revision after the undone one that also wrote the key.
     let later_revision = change.later;
     let is_truncated = change.cut;
