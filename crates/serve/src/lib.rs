@@ -20,6 +20,7 @@ mod clients;
 mod descriptors;
 mod fair_pool;
 mod frames;
+mod http_server;
 mod linger;
 mod listener;
 mod observer;
@@ -32,29 +33,14 @@ mod startup_gate;
 mod upgrade;
 mod write_batching;
 
-use std::{
-    convert::Infallible,
-    io,
-    net::SocketAddr,
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
-use hyper::{
-    body::Incoming,
-    server::conn::{http1, http2},
-    service::service_fn,
-};
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    server::graceful::GracefulConnection,
-};
+use hyper::body::Incoming;
 use kv_process::panics::contained;
 use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
 use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, task::JoinSet};
@@ -62,24 +48,18 @@ use tokio_util::sync::CancellationToken;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use authority::fuzz;
-use authority::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
+use clients::Connection;
 pub use clients::{Clients, client_of};
-use clients::{Connection, RequestGuard, STREAMS_MAX};
 pub use descriptors::raise_open_files;
 // A `Room` is a pool of bytes that clients share fairly, and a `Place` is a reservation in it.
 pub use fair_pool::{Place, Room};
-use linger::{LentStream, discard_input, lend_until_dropped, linger};
+use http_server::{BoxService, HttpServer};
 // `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
-use response::{BoxBody, BoxError, ResponseBody, too_many_requests};
-use response_abort::StreamExecutor;
+use response::{BoxBody, BoxError};
 // Aborts the current response if the given `Place` is evicted.
 pub use response_abort::ends_with;
-use sniff::{SniffedStream, sniff};
-use startup_gate::StartupGate;
-use upgrade::PendingUpgrade;
 pub use upgrade::Upgrade;
-use write_batching::BatchingStream;
 
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
@@ -97,28 +77,6 @@ pub mod internals {
     };
 }
 
-/// Maximum size of the head of an HTTP/1.1 request.
-const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of headers of an HTTP/1.1 request. hyper's default of 100 would save an
-/// allocation for each request, but reject requests that earlier releases accept.
-const HTTP1_HEADERS_MAX: usize = 128;
-/// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same
-/// limit.
-const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
-/// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only
-/// the windows of requests matter.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// The maximum frame size is a request's flow-control window divided by this. A port with large
-/// windows thus accepts large frames, because a sender makes a system call for each.
-const FRAMES_PER_WINDOW: u32 = 32;
-/// Maximum size of such a frame. Each connection can keep a buffer of this size.
-const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// h2 closes a connection that exceeds one of two limits: requests that were cancelled by the
-/// client before the server accepted them, and requests that were reset by the server during the
-/// lifetime of the connection. Clients with short deadlines and balancers reach the defaults of 20
-/// and 1024. With this value for both, a connection can occupy a few megabytes of the server's
-/// memory.
-const RESETS_MAX: usize = 1 << 16;
 /// Pause after a failed accept, for example without free file descriptors, to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -186,7 +144,6 @@ pub struct Sender {
 // hyper is generic over the service and the connection. With a single type for each, and boxed
 // futures, it is compiled once here and not again for every server of the workspace.
 type ServiceFactory = Arc<dyn Fn(Sender) -> BoxService + Send + Sync>;
-type BoxService = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<BoxBody>> + Send>;
 
 fn box_response_body<B>(response: Response<B>) -> Response<BoxBody>
 where
@@ -296,7 +253,8 @@ impl Port {
         let serve = async {
             match self.handshake(stream, address).await? {
                 Some((stream, sender)) => {
-                    self.serve_http(stream, connection.clone(), make_service(sender))
+                    self.http_server()
+                        .serve(stream, connection.clone(), make_service(sender))
                         .await
                 }
                 None => Ok(()),
@@ -344,7 +302,8 @@ impl Port {
         let busy_guard = connection.begin_request();
         drop(permit);
 
-        let serve = self.serve_http(stream, connection.clone(), make_service(sender));
+        let http_server = self.http_server();
+        let serve = http_server.serve(stream, connection.clone(), make_service(sender));
         let mut serve = pin!(self.supervise(address, &connection, Box::pin(serve)));
         if tokio::time::timeout(overflow::STEP_TIMEOUT, &mut serve)
             .await
@@ -386,7 +345,7 @@ impl Port {
                 let is_tls = self.stop.run_until_cancelled(begins_tls(&stream)).await;
                 match is_tls.transpose()? {
                     Some(true) => Some(tls),
-                    // `None` means that the port has stopped, which `serve_http` handles.
+                    // `None` means that the port has stopped, which `HttpServer` handles.
                     Some(false) | None => None,
                 }
             }
@@ -418,217 +377,12 @@ impl Port {
         }
     }
 
-    async fn serve_http(
-        &self,
-        stream: AnyStream,
-        connection: Arc<Connection>,
-        service: BoxService,
-    ) -> Result<(), BoxError> {
-        // `sniff` reads the first bytes to tell HTTP/2 from HTTP/1.1.
-        let Some(stream) = self
-            .stop
-            .run_until_cancelled(sniff(stream))
-            .await
-            .transpose()?
-        else {
-            return Ok(());
-        };
-
-        if stream.is_http2 {
-            // Boxed, because the future is several times as large as that of HTTP/1.1.
-            Box::pin(self.serve_http2(stream, connection, service)).await
-        } else {
-            self.serve_http1(stream, connection, service).await
+    fn http_server(&self) -> HttpServer<'_> {
+        HttpServer {
+            clients: &self.clients,
+            stop: &self.stop,
+            idle_timeout: self.timing.next,
+            window_bytes: self.window_bytes,
         }
-    }
-
-    async fn serve_http1(
-        &self,
-        stream: SniffedStream<AnyStream>,
-        connection: Arc<Connection>,
-        service: BoxService,
-    ) -> Result<(), BoxError> {
-        let upgrade = PendingUpgrade::default();
-        let service_upgrade = upgrade.clone();
-        let service = service_fn(move |request| {
-            let upgrade = service_upgrade.clone();
-            handle_request(&connection, &service, request, move |response, guard| {
-                upgrade.intercept_response(response, guard)
-            })
-        });
-
-        let mut http = self
-            .http1_builder()
-            .serve_connection(TokioIo::new(stream), service);
-        serve_until_stopped(Pin::new(&mut http), &self.stop).await?;
-
-        let http1::Parts { io, read_buf, .. } = http.into_parts();
-        // `stream_receiver` gets the stream back once the upgrade handler has dropped it.
-        let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
-        // `linger` discards input until the client closes its side, because the client may still be
-        // sending a request that has been rejected. While the port is stopping, idle clients must
-        // not delay it, so only upgraded connections linger.
-        let was_upgraded = upgrade.run_handler(Box::new(stream)).await;
-        if was_upgraded || !self.stop.is_cancelled() {
-            linger(stream_receiver).await;
-        }
-        Ok(())
-    }
-
-    async fn serve_http2(
-        &self,
-        stream: SniffedStream<AnyStream>,
-        connection: Arc<Connection>,
-        service: BoxService,
-    ) -> Result<(), BoxError> {
-        // The client has sent the preface, so the timeout for its first request no longer applies.
-        connection.mark_established();
-        match self.clients.closed_startup_gate() {
-            // Boxed, because few connections need it.
-            Some(gate) => Box::pin(self.serve_gated(gate, stream, connection, service)).await,
-            None => self.serve_ungated(stream, connection, service).await,
-        }
-    }
-
-    async fn serve_ungated(
-        &self,
-        stream: SniffedStream<AnyStream>,
-        connection: Arc<Connection>,
-        service: BoxService,
-    ) -> Result<(), BoxError> {
-        let (stream, stream_receiver) = lend_until_dropped(stream);
-        let result = self
-            .run_http2(stream, connection, service, &self.stop)
-            .await;
-
-        // Closing the socket at once could reset the connection before the client has read the last
-        // responses and the GOAWAY.
-        if self.stop.is_cancelled() {
-            linger(stream_receiver).await;
-        }
-        result
-    }
-
-    /// Serves an HTTP/2 connection that arrived while the server is still starting. The gate delays
-    /// it, and may then grant a `window`: a short period for calls, which ends with GOAWAY.
-    async fn serve_gated(
-        &self,
-        gate: &StartupGate,
-        stream: SniffedStream<AnyStream>,
-        connection: Arc<Connection>,
-        service: BoxService,
-    ) -> Result<(), BoxError> {
-        let released = self.stop.run_until_cancelled(gate.hold(stream)).await;
-        let (stream, window) = match released.transpose()? {
-            None => return Ok(()),
-            Some((stream, None)) => return self.serve_ungated(stream, connection, service).await,
-            Some((stream, Some(window))) => (stream, window),
-        };
-
-        let (stream, stream_receiver) = lend_until_dropped(stream);
-        let window_closed = self.stop.child_token();
-        tokio::select! {
-            biased;
-            result = self.run_http2(stream, connection, window.wrap_service(service), &window_closed) => {
-                linger(stream_receiver).await;
-                result
-            }
-            () = window.wait_for_rejection(&window_closed) => {
-                let mut stream = stream_receiver.await?;
-                startup_gate::send_goaway(&mut stream).await?;
-                discard_input(stream).await;
-                Ok(())
-            }
-        }
-    }
-
-    async fn run_http2(
-        &self,
-        stream: LentStream<SniffedStream<AnyStream>>,
-        connection: Arc<Connection>,
-        service: BoxService,
-        stop: &CancellationToken,
-    ) -> Result<(), BoxError> {
-        // `AuthorityRewriter` replaces an invalid `:authority`, which some of etcd's clients send.
-        // `BatchingStream` yields to other tasks, so that their responses are sent together.
-        // `poll_connection` does not poll the connection during such a yield.
-        let requests = connection.clone();
-        let stream = BatchingStream::new(AuthorityRewriter::new(stream), move || {
-            requests.has_concurrent_requests()
-        });
-        let yield_state = stream.yield_state();
-        let service = service_fn(move |request| {
-            handle_request(&connection, &service, request, ResponseBody::wrap_response)
-        });
-
-        let http = pin!(
-            self.http2_builder()
-                .serve_connection(TokioIo::new(stream), service)
-        );
-        let mut http = pin!(serve_until_stopped(http, stop));
-        std::future::poll_fn(|context| yield_state.poll_connection(http.as_mut(), context)).await
-    }
-
-    fn http2_builder(&self) -> http2::Builder<StreamExecutor> {
-        let mut builder = http2::Builder::new(StreamExecutor);
-        builder
-            .timer(TokioTimer::new())
-            // A client that pauses, like curl in front of a full pipe, does not answer pings. One
-            // that has disappeared is noticed sooner: see `notice_disappearance`.
-            .keep_alive_interval(self.timing.next / 2)
-            .keep_alive_timeout(self.timing.next / 2)
-            .max_concurrent_streams(STREAMS_MAX)
-            .max_pending_accept_reset_streams(RESETS_MAX)
-            .max_local_error_reset_streams(RESETS_MAX)
-            .max_frame_size(
-                (self.window_bytes / FRAMES_PER_WINDOW).clamp(PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX),
-            )
-            .max_header_list_size(HTTP2_HEAD_BYTES_MAX)
-            .initial_stream_window_size(self.window_bytes)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        builder
-    }
-
-    fn http1_builder(&self) -> http1::Builder {
-        let mut builder = http1::Builder::new();
-        builder
-            .timer(TokioTimer::new())
-            .header_read_timeout(self.timing.next)
-            .max_headers(HTTP1_HEADERS_MAX)
-            .max_buf_size(HTTP1_HEAD_BYTES_MAX);
-        builder
-    }
-}
-
-async fn serve_until_stopped(
-    mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
-    stop: &CancellationToken,
-) -> Result<(), BoxError> {
-    tokio::select! {
-        biased;
-        result = connection.as_mut() => return Ok(result?),
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-    }
-    Ok(connection.await?)
-}
-
-/// Calls the service, unless the client has too many requests in progress. `finish` prepares the
-/// response for hyper.
-fn handle_request<F: FnOnce(Response<BoxBody>, RequestGuard) -> Response<ResponseBody>>(
-    connection: &Arc<Connection>,
-    service: &BoxService,
-    request: Request<Incoming>,
-    finish: F,
-) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<F> {
-    let admission = match connection.begin_request() {
-        Some(guard) => Ok((service(request), guard)),
-        None => Err(too_many_requests(request.headers())),
-    };
-
-    async move {
-        Ok(match admission {
-            Ok((response, guard)) => finish(response.await, guard),
-            Err(rejection) => rejection,
-        })
     }
 }
