@@ -7,7 +7,7 @@
 //!
 //! | client | treatment |
 //! | --- | --- |
-//! | HTTP/1.1 | status 503 |
+//! | HTTP/1.1 | status 503, with a page for browsers and JSON for others |
 //! | Quorate's client or balancer, which tries other endpoints | GOAWAY at its first request |
 //! | any other HTTP/2 client | no SETTINGS until a connection is free; GOAWAY if none is in time |
 //!
@@ -26,7 +26,7 @@ use crate::{
     clients::{Clients, Connection},
     frames,
     linger::discard_input,
-    response::HTTP1_TOO_MANY_CONNECTIONS,
+    response::http1_too_many_connections,
     sniff::{SniffedStream, sniff},
 };
 
@@ -55,11 +55,12 @@ pub(crate) async fn admit_or_refuse(
         .ok()
         .transpose()?;
     // A client that has not sent the preface of HTTP/2 in time is treated as an HTTP/1.1 client.
-    let http2 = sniffed.filter(|sniffed| sniffed.is_http2);
-    let Some(mut received) = http2.map(SniffedStream::into_unread) else {
-        respond_and_close(stream, HTTP1_TOO_MANY_CONNECTIONS).await?;
+    let is_http2 = sniffed.as_ref().is_some_and(|sniffed| sniffed.is_http2);
+    let mut received = sniffed.map(SniffedStream::into_unread).unwrap_or_default();
+    if !is_http2 {
+        respond_and_close(stream, http1_too_many_connections(&received).as_bytes()).await?;
         return Ok(None);
-    };
+    }
 
     tokio::select! {
         biased;

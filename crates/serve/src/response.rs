@@ -26,14 +26,13 @@ const TOO_MANY_REQUESTS: &str =
 const TOO_MANY_REQUESTS_PAGE: &str = "<!doctype html>\n<html lang=\"en\"><title>Too many requests</title>\
     <h1>Too many requests</h1><p>Too many requests from your address are in progress. Nothing was changed.</p>\
     <p>Close pages that you no longer need, and reload this one to try again.</p></html>\n";
-
-/// The response to HTTP/1.1 clients above the limit for connections.
-pub(crate) const HTTP1_TOO_MANY_CONNECTIONS: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
-    quorate-error: too_many_connections\r\nquorate-outcome: not-executed\r\n\
-    connection: close\r\nretry-after: 1\r\ncontent-length: 132\r\n\r\n\
-    {\"error\":\"too many connections\",\"message\":\"too many connections; try again or reload in a moment\",\
+const TOO_MANY_CONNECTIONS_JSON: &str = "{\"error\":\"too many connections\",\
+    \"message\":\"too many connections; try again or reload in a moment\",\
     \"code\":8,\"outcome\":\"not_executed\"}";
+const TOO_MANY_CONNECTIONS_PAGE: &str = "<!doctype html>\n<html lang=\"en\">\
+    <title>Too many connections</title><h1>Too many connections</h1>\
+    <p>The server is busy. Nothing was changed.</p>\
+    <p>Reload this page in a moment to try again.</p></html>\n";
 
 /// The body of a response. The request counts as in progress until the body is dropped.
 #[derive(Debug)]
@@ -62,9 +61,9 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<ResponseBody> {
     let is_grpc = headers
         .get(CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-    // `text/html` alone would also match programs, such as Java's HttpURLConnection.
-    let is_browser = accept.is_some_and(|types| types.starts_with("text/html,application/xhtml"));
+    let is_browser = headers
+        .get(ACCEPT)
+        .is_some_and(|accept| is_browser_accept(accept.as_bytes()));
 
     let mut response = Response::new(ResponseBody::Builtin(None));
     let headers = response.headers_mut();
@@ -94,6 +93,38 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<ResponseBody> {
         ))));
     }
     response
+}
+
+/// The response to an HTTP/1.1 client above the limit for connections. `received` is the beginning
+/// of its request, which may be incomplete.
+pub(crate) fn http1_too_many_connections(received: &[u8]) -> String {
+    let lines = received
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii);
+    let is_browser = lines
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.split_at_checked("accept:".len()))
+        .any(|(name, value)| {
+            name.eq_ignore_ascii_case(b"accept:") && is_browser_accept(value.trim_ascii())
+        });
+    let (content_type, body) = if is_browser {
+        ("text/html; charset=utf-8", TOO_MANY_CONNECTIONS_PAGE)
+    } else {
+        ("application/json", TOO_MANY_CONNECTIONS_JSON)
+    };
+
+    format!(
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {content_type}\r\n\
+         quorate-error: too_many_connections\r\nquorate-outcome: not-executed\r\n\
+         connection: close\r\nretry-after: 1\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+/// Whether a value of `Accept` is that of a browser that loads a page.
+fn is_browser_accept(accept: &[u8]) -> bool {
+    // `text/html` alone would also match programs, such as Java's HttpURLConnection.
+    accept.starts_with(b"text/html,application/xhtml")
 }
 
 impl Body for ResponseBody {
@@ -155,13 +186,24 @@ mod tests {
     }
 
     #[test]
-    fn too_many_connections_response_has_correct_content_length() {
-        let text = std::str::from_utf8(HTTP1_TOO_MANY_CONNECTIONS).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(
-            head.contains(&format!("content-length: {}", body.len())),
-            "{}",
-            body.len()
-        );
+    fn only_browsers_get_a_page_for_too_many_connections() {
+        const PAGE: (&str, &str) = ("text/html; charset=utf-8", TOO_MANY_CONNECTIONS_PAGE);
+        const JSON: (&str, &str) = ("application/json", TOO_MANY_CONNECTIONS_JSON);
+        for (headers, (content_type, expected_body)) in [
+            ("Accept: text/html,application/xhtml+xml\r\n\r\n", PAGE),
+            ("host: a\r\naccept:text/html,application/xhtml", PAGE),
+            ("Accept: text/html, image/gif, */*\r\n\r\n", JSON),
+            // This line belongs to the body.
+            ("\r\nAccept: text/html,application/xhtml+xml\r\n", JSON),
+            ("Acc", JSON),
+        ] {
+            let request = format!("POST / HTTP/1.1\r\n{headers}");
+            let response = http1_too_many_connections(request.as_bytes());
+
+            let (head, body) = response.split_once("\r\n\r\n").unwrap();
+            assert_eq!(body, expected_body, "{headers}");
+            assert!(head.contains(&format!("content-type: {content_type}\r\n")));
+            assert!(head.ends_with(&format!("content-length: {}", body.len())));
+        }
     }
 }

@@ -115,6 +115,13 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
         "{response}"
     );
 
+    let mut from_browser = get_request("/");
+    let accept = "text/html,application/xhtml+xml".parse().unwrap();
+    from_browser.headers_mut().insert("accept", accept);
+    let (response, page) = send_http1(addr, from_browser).await;
+    assert_eq!(response.status(), 503);
+    assert!(page.contains("<h1>Too many connections</h1>"), "{page}");
+
     gate.add_permits(2);
     for request in pending_requests {
         assert_eq!(request.await.unwrap(), 200);
@@ -132,7 +139,7 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
             .clients
             .unwrap()
             .connections_rejected,
-        1
+        2
     );
 }
 
