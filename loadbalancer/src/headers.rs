@@ -19,8 +19,8 @@ use crate::client_info::{ClientInfo, FORWARDED_FOR};
 pub(crate) const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// Headers that apply to a single connection (RFC 9110, 7.6.1), besides those listed in
-/// `Connection`. `Expect` is handled by the balancer: hyper sends status 100 when the body is first
-/// read.
+/// `Connection`. `Expect` is handled by the balancer: over HTTP/1.1, hyper sends status 100 when
+/// the body is first read. It has no way to send that status over HTTP/2.
 static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
     KEEP_ALIVE,
@@ -62,6 +62,27 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
         }
         headers.remove(name);
     }
+}
+
+/// Replaces a repeated `Content-Length` with a single one (RFC 9110, 8.6), because HTTP/2 clients
+/// reject the response otherwise. Values that disagree are removed.
+pub(crate) fn merge_content_lengths(headers: &mut HeaderMap) {
+    let mut values = headers.get_all(CONTENT_LENGTH).iter();
+    let is_list = values
+        .next()
+        .is_some_and(|first| first.as_bytes().contains(&b','));
+    if !is_list && values.next().is_none() {
+        return;
+    }
+
+    let mut lengths: Vec<Option<u64>> = comma_separated_values(headers, &CONTENT_LENGTH)
+        .map(|length| length.parse().ok())
+        .collect();
+    lengths.dedup();
+    match lengths[..] {
+        [Some(length)] => headers.insert(CONTENT_LENGTH, length.into()),
+        _ => headers.remove(CONTENT_LENGTH),
+    };
 }
 
 /// The headers of a message that its `Connection` lists, except for `Keep-Alive`, which is removed
@@ -442,6 +463,26 @@ mod tests {
                 .uri(),
             "http://10.0.0.7:3000/etcdserverpb.KV/Put"
         );
+    }
+
+    #[test]
+    fn content_lengths_are_merged_only_if_they_agree() {
+        let cases: [(&[&str], &[&str]); 6] = [
+            (&[], &[]),
+            (&["2"], &["2"]),
+            (&["2", "2"], &["2"]),
+            (&["2, 02", "2"], &["2"]),
+            (&["2", "3"], &[]),
+            (&["2, two"], &[]),
+        ];
+        for (values, expected) in cases {
+            let mut headers: HeaderMap = values
+                .iter()
+                .map(|value| (CONTENT_LENGTH, value.parse().unwrap()))
+                .collect();
+            merge_content_lengths(&mut headers);
+            assert_eq!(Vec::from_iter(headers.values()), expected, "{values:?}");
+        }
     }
 
     #[test]

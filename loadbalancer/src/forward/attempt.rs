@@ -237,6 +237,7 @@ impl<'a> ClientRequest<'a> {
         }
 
         headers::strip_hop_by_hop(response.headers_mut());
+        headers::merge_content_lengths(response.headers_mut());
         // The backend's version says nothing about the client's connection (RFC 9110, 2.5).
         *response.version_mut() = Version::HTTP_11;
 
@@ -306,6 +307,7 @@ impl<'a> ClientRequest<'a> {
         let mut response = response.ok_or(UpstreamError::Timeout(timeout))??;
 
         headers::strip_hop_by_hop(response.headers_mut());
+        headers::merge_content_lengths(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         let length = response.headers().get(CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());

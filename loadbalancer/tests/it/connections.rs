@@ -3,6 +3,7 @@
 //!
 //! In the HTTP messages of these tests, `|` stands for CRLF.
 
+use http_body_util::BodyExt;
 use loadbalancer::Kind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -436,6 +437,59 @@ async fn invalid_responses_reach_no_client() {
         );
         assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 1);
     }
+}
+
+#[tokio::test]
+async fn an_http2_client_gets_a_repeated_content_length_once() {
+    for lengths in [
+        "content-length: 2|content-length: 2",
+        "content-length: 2, 2",
+    ] {
+        let mut scripted = ScriptedBackend::new().await;
+        let client = Http2Client::connect(scripted.fixture.addr(Kind::Web)).await;
+        let respond = async {
+            let mut backend = scripted.accept().await;
+            backend.read_until("||").await;
+            backend
+                .send(&format!("HTTP/1.1 200 OK|{lengths}||hi"))
+                .await;
+        };
+
+        let request = get_request("http://balancer.test/");
+        let (response, ()) = tokio::join!(client.send(request), respond);
+        let (head, body) = response.unwrap().into_parts();
+        assert_eq!(
+            Vec::from_iter(head.headers.get_all("content-length")),
+            ["2"]
+        );
+        assert_eq!(body.collect().await.unwrap().to_bytes(), "hi");
+    }
+}
+
+#[tokio::test]
+async fn json_in_a_query_is_forwarded_only_if_its_quotes_are_escaped() {
+    let mut scripted = ScriptedBackend::new().await;
+    let line = "GET /?q={%22a%22:[1,2]} HTTP/1.1|";
+    let (_client, mut backend) = scripted.send_and_accept(&format!("{line}host: a||")).await;
+    assert_eq!(backend.read_until("|").await, line);
+
+    let unescaped = format!("{}host: a||", line.replace("%22", "\""));
+    let mut client = scripted.connect_and_send(&unescaped).await;
+    assert_eq!(client.read_until("|").await, "HTTP/1.1 400 Bad Request|");
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_sending_side_cancels_its_request() {
+    let mut config = test_config();
+    // Only the client can end the request before the test gives up.
+    config.limits.response_timeout = 2 * TIMEOUT;
+    let mut scripted = ScriptedBackend::with_config(config).await;
+    let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+    backend.read_until("||").await;
+
+    client.stream.shutdown().await.unwrap();
+    assert_eq!(backend.read_until_closed().await, "");
+    assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 0);
 }
 
 #[tokio::test]
