@@ -3,8 +3,12 @@
 //! A failed request counts against its instance only if the previous request for that path did not
 //! fail as well. Round-robin puts the successes of healthy instances between the failures of a
 //! broken one, so those all count. A page that fails everywhere counts once.
+//!
+//! A failure also does not count if the pool's previous request failed on another instance. A
+//! series of different pages that fail everywhere thus counts once too.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use http::request::Parts;
@@ -18,33 +22,44 @@ const FAILING_PATHS_MAX: usize = 256;
 /// The paths of one pool whose last request failed. Paths that differ only in IDs count as one.
 #[derive(Debug, Default)]
 pub(crate) struct FailingPaths {
-    /// The hashes of their patterns.
-    patterns: Mutex<HashSet<u64>>,
-    /// Spares successful requests the hash and the lock while the set is empty.
-    has_patterns: AtomicBool,
+    failures: Mutex<Failures>,
+    /// Spares successful requests the hash and the lock while `failures` is empty.
+    has_failures: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Failures {
+    /// The hashes of the failing paths' patterns.
+    patterns: HashSet<u64>,
+    /// The backend of the pool's last request, if that failed.
+    last_backend: Option<SocketAddr>,
 }
 
 impl FailingPaths {
-    /// Returns whether the path worked until now.
-    pub(crate) fn record_failure(&self, request: &Parts) -> bool {
+    /// Returns whether the failure counts against the backend.
+    pub(crate) fn record_failure(&self, request: &Parts, backend: SocketAddr) -> bool {
         let pattern = hash_request_pattern(request);
-        let mut patterns = self.patterns.lock();
-        if patterns.len() == FAILING_PATHS_MAX {
-            patterns.clear();
+        let mut failures = self.failures.lock();
+        if failures.patterns.len() == FAILING_PATHS_MAX {
+            failures.patterns.clear();
         }
 
-        self.has_patterns.store(true, Relaxed);
-        patterns.insert(pattern)
+        self.has_failures.store(true, Relaxed);
+        let has_path_worked = failures.patterns.insert(pattern);
+        let previous_backend = failures.last_backend.replace(backend);
+        has_path_worked && previous_backend.is_none_or(|previous| previous == backend)
     }
 
     pub(crate) fn record_success(&self, request: &Parts) {
-        if !self.has_patterns.load(Relaxed) {
+        if !self.has_failures.load(Relaxed) {
             return;
         }
 
         let pattern = hash_request_pattern(request);
-        let mut patterns = self.patterns.lock();
-        patterns.remove(&pattern);
-        self.has_patterns.store(!patterns.is_empty(), Relaxed);
+        let mut failures = self.failures.lock();
+        failures.patterns.remove(&pattern);
+        failures.last_backend = None;
+        self.has_failures
+            .store(!failures.patterns.is_empty(), Relaxed);
     }
 }

@@ -89,9 +89,11 @@ fn record_request_failure(
     request: &ClientRequest<'_>,
     cause: &dyn Display,
 ) {
-    // A path that fails on every backend counts only once.
-    let has_path_worked_before = pool.failing_paths.record_failure(&request.parts);
-    if has_path_worked_before {
+    // Requests that fail on every backend count only once.
+    let is_backend_suspect = pool
+        .failing_paths
+        .record_failure(&request.parts, backend.addr);
+    if is_backend_suspect {
         backend.record_failure(FailureKind::Request, cause);
     } else {
         backend.count_error();

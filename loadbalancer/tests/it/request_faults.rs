@@ -86,6 +86,41 @@ async fn a_page_that_fails_everywhere_ejects_no_instance() {
 }
 
 #[tokio::test]
+async fn different_pages_that_fail_everywhere_eject_no_instance() {
+    let backends = [start_faulty_backend().await, start_faulty_backend().await];
+    let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
+
+    for page in 'a'..='z' {
+        let request = get_request(&format!("/error/{page}"));
+        assert_eq!(fixture.http1_status(Kind::Web, request).await, 500);
+    }
+    assert_eq!(fixture.pool(Kind::Web).usable, 2);
+}
+
+#[tokio::test]
+async fn all_broken_instances_are_ejected_even_if_their_turns_are_consecutive() {
+    let respond_with_error =
+        |_| async { Response::builder().status(500).body(full_body("")).unwrap() };
+    let backends = [
+        TestBackend::start(respond_with_error).await,
+        TestBackend::start(respond_with_error).await,
+        TestBackend::echo("healthy").await,
+    ];
+    let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
+
+    // Five rounds over three instances eject the first, and at most six over two the second.
+    for page in ('a'..='z').chain(['A']) {
+        fixture
+            .send_http1(Kind::Web, get_request(&format!("/{page}")))
+            .await;
+    }
+    let states = backends
+        .each_ref()
+        .map(|backend| fixture.backend(Kind::Web, backend.addr).unwrap().state);
+    assert_eq!(states, [State::Ejected, State::Ejected, State::Up]);
+}
+
+#[tokio::test]
 async fn read_that_crashes_its_server_is_retried_only_once() {
     let servers = futures::future::join_all((0..4).map(|_| start_closing_server())).await;
     let fixture = Fixture::start(test_config()).await;
