@@ -306,7 +306,12 @@ impl BackendPicker<'_> {
         loop {
             let usable_mask =
                 self.untried_mask(|backend| backend.is_usable()) & !self.on_trial_mask;
-            let mut candidates = usable_mask;
+            let is_retry = self.tried_mask != 0;
+            let mut candidates = if is_retry {
+                self.prefer_responsive(usable_mask)
+            } else {
+                usable_mask
+            };
             // If the usable backends are full, their load must not move to the unhealthy ones.
             if candidates == 0 && !has_full_backend {
                 candidates = self.last_resort_mask();
@@ -351,6 +356,15 @@ impl BackendPicker<'_> {
     pub(crate) fn has_usable_backend(&self) -> bool {
         self.untried_mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None)
             != 0
+    }
+
+    /// Removes the backends that have missed their last check from a mask, unless all have. They
+    /// may be frozen, and a request that has left one frozen backend cannot leave another.
+    fn prefer_responsive(&self, mask: u64) -> u64 {
+        match mask & self.untried_mask(|backend| backend.suspicion() == Suspicion::None) {
+            0 => mask,
+            responsive => responsive,
+        }
     }
 
     /// A bit for each backend to try if none is usable. It selects those with the least evidence of
@@ -471,6 +485,36 @@ mod tests {
         assert_eq!(port(&picker.next_backend().unwrap()), 1001);
         assert_eq!(picker.next_backend().err(), Some(PickError::Exhausted));
         assert_eq!(pool.totals.all_down_picks.load(Relaxed), 1);
+    }
+
+    #[test]
+    fn a_retry_avoids_a_backend_that_has_missed_its_last_check() {
+        // Backends that fail their checks are chosen as a last resort, by separate rules.
+        for passes_checks in [true, false] {
+            for unresponsive in [1, 2] {
+                let pool = node_pool(&[passes_checks; 3], AMPLE_IN_FLIGHT_MAX);
+                let mut picker = pool.picker();
+                assert_eq!(port(&picker.next_backend().unwrap()), 1000);
+
+                let backends = pool.backends();
+                backends[unresponsive].set_unresponsive(true);
+                let retries = [(); 2].map(|()| port(&picker.next_backend().unwrap()));
+                let expected = [3 - unresponsive, unresponsive].map(|i| backends[i].addr.port());
+                assert_eq!(retries, expected, "{passes_checks}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_backend_that_has_missed_its_last_check_cannot_replace_a_frozen_one() {
+        let pool = node_pool(&[true, true], AMPLE_IN_FLIGHT_MAX);
+        let mut picker = pool.picker();
+        assert_eq!(port(&picker.next_backend().unwrap()), 1000);
+        assert!(picker.has_usable_backend());
+
+        pool.backends()[1].set_unresponsive(true);
+        assert_eq!(pool.usable_count(), 2);
+        assert!(!picker.has_usable_backend());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use loadbalancer::Kind;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::retry::start_closing_server;
 use crate::support::*;
@@ -141,6 +142,69 @@ async fn only_resendable_forms_are_retried_and_only_if_the_frozen_instance_is_co
     );
     assert_eq!(resent, format!("{RESENDABLE_TARGET}&again=1 a=b"));
     assert_eq!([not_resendable, not_concurrent], ["late", "late"]);
+}
+
+#[tokio::test]
+async fn a_form_stays_with_a_frozen_instance_if_the_other_one_is_frozen_too() {
+    let resume = CancellationToken::new();
+    let mut instances = Vec::new();
+    for _ in 0..2 {
+        let resumed = resume.clone();
+        let instance = TestBackend::start(move |_| {
+            let resumed = resumed.clone();
+            async move {
+                resumed.cancelled().await;
+                Response::new(full_body("late"))
+            }
+        })
+        .await;
+        instance.is_concurrent.store(true, SeqCst);
+        instances.push(instance);
+    }
+
+    let mut config = test_config();
+    config.check.timeout = Duration::from_millis(500);
+    let fixture = Fixture::start(config).await;
+    fixture
+        .resolver
+        .set("apps", instances.iter().map(|instance| instance.addr));
+    fixture.wait_until_usable(Kind::Web, 2).await;
+
+    let form = form_request(RESENDABLE_TARGET, "a=b");
+    let response = tokio::spawn(http1_body(fixture.addr(Kind::Web), form));
+    let request_count = || {
+        instances
+            .iter()
+            .map(TestBackend::request_count)
+            .sum::<usize>()
+    };
+    fixture
+        .wait_until(Kind::Web, "the form arrives", |_| request_count() == 1)
+        .await;
+
+    // The idle instance freezes first. Two missed checks mark an instance down, and two more leave
+    // the balancer time to resend the form.
+    let mut freeze_order = Vec::from_iter(&instances);
+    freeze_order.sort_by_key(|instance| instance.request_count());
+    for (instance, missed_checks) in freeze_order.into_iter().zip([2, 4]) {
+        let failed_checks = || {
+            fixture
+                .backend(Kind::Web, instance.addr)
+                .unwrap()
+                .checks_failed
+        };
+        let before = failed_checks();
+        instance.readyz_status.store(NO_RESPONSE, SeqCst);
+        fixture
+            .wait_until(Kind::Web, "missed checks", |_| {
+                failed_checks() >= before + missed_checks
+            })
+            .await;
+    }
+
+    resume.cancel();
+    assert_eq!(response.await.unwrap(), "late");
+    assert_eq!(request_count(), 1);
 }
 
 #[tokio::test]
