@@ -18,6 +18,7 @@ use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::instance::{ParsedAnnouncement, parse_announcement, service_name_from_key};
 use super::rejections::{RejectedPart, Rejection, Rejections};
+use crate::seed::Seed;
 
 /// Maximum number of keys.
 pub(super) const KEYS_MAX: u32 = 1 << 16;
@@ -64,6 +65,8 @@ pub(crate) struct AnnouncementList {
     accepted: Announcements,
     /// The keys in `accepted` that the store has lost.
     retained: BTreeSet<Bytes>,
+    /// Each address with each service that it had when announcements were last retained.
+    services_at_retention: BTreeSet<(Seed, String)>,
     /// Number of instances of each service.
     instance_counts: HashMap<String, usize>,
     /// Where rejections are reported.
@@ -78,6 +81,7 @@ impl AnnouncementList {
         AnnouncementList {
             accepted: Announcements::new(),
             retained: BTreeSet::new(),
+            services_at_retention: BTreeSet::new(),
             instance_counts: HashMap::new(),
             rejections,
             rejections_by_key: HashMap::new(),
@@ -93,10 +97,7 @@ impl AnnouncementList {
                 .iter()
                 .filter_map(|event| self.apply(event))
                 .collect(),
-            ListUpdate::Expired(kvs) => kvs
-                .into_iter()
-                .filter_map(|kv| self.retain_expired(kv))
-                .collect(),
+            ListUpdate::Expired(kvs) => self.retain_all_expired(kvs),
             ListUpdate::EndRetention => self.remove_all(&self.retained.clone()),
         };
 
@@ -111,6 +112,7 @@ impl AnnouncementList {
             .iter()
             .filter(|(_, instance)| instance.has_lease);
         self.retained = leased.map(|(key, _)| key.clone()).collect();
+        self.record_services_at_retention();
 
         let changes = self.replace(kvs);
         tracing::info!(
@@ -123,8 +125,23 @@ impl AnnouncementList {
     fn reset(&mut self, kvs: &[KeyValue], expired: Vec<KeyValue>) -> Vec<AnnouncementChange> {
         self.retained.clear();
         let mut changes = self.replace(kvs);
-        changes.extend(expired.into_iter().filter_map(|kv| self.retain_expired(kv)));
+        changes.extend(self.retain_all_expired(expired));
         changes
+    }
+
+    fn retain_all_expired(&mut self, kvs: Vec<KeyValue>) -> Vec<AnnouncementChange> {
+        let changes = kvs.into_iter().filter_map(|kv| self.retain_expired(kv));
+        let changes = changes.collect();
+        self.record_services_at_retention();
+        changes
+    }
+
+    fn record_services_at_retention(&mut self) {
+        self.services_at_retention = self
+            .accepted
+            .values()
+            .filter_map(|instance| address_and_service(instance))
+            .collect();
     }
 
     /// Puts an expired announcement back into effect. `None` if the key is in effect already, or is
@@ -142,9 +159,10 @@ impl AnnouncementList {
         Some(change)
     }
 
-    /// The retained keys whose address is also announced by a key in the store. If they stayed, the
-    /// address would get requests after that key is withdrawn, or for a service that it no longer
-    /// belongs to.
+    /// The retained keys whose address a key in the store announces for the same service, or for a
+    /// service that is new at this address. If they stayed, the address would get requests after
+    /// that key is withdrawn, or for a service that it no longer belongs to. Services that already
+    /// shared the address do not supersede each other.
     fn superseded_keys(&self) -> BTreeSet<Bytes> {
         if self.retained.is_empty() {
             return BTreeSet::new();
@@ -153,14 +171,19 @@ impl AnnouncementList {
         let instances = self
             .accepted
             .iter()
-            .filter_map(|(key, instance)| Some((key, instance.seed.as_ref()?)));
+            .filter_map(|(key, instance)| Some((key, address_and_service(instance)?)));
         let (retained, stored): (Vec<_>, Vec<_>) =
             instances.partition(|(key, _)| self.retained.contains(*key));
 
-        let addresses: BTreeSet<_> = stored.into_iter().map(|(_, seed)| seed).collect();
-        let superseded = retained
-            .into_iter()
-            .filter(|(_, seed)| addresses.contains(seed));
+        let stored: BTreeSet<_> = stored.into_iter().map(|(_, instance)| instance).collect();
+        let reassigned: BTreeSet<_> = stored
+            .difference(&self.services_at_retention)
+            .map(|(address, _)| address)
+            .collect();
+        let superseded = retained.into_iter().filter(|(_, instance)| {
+            let (address, _) = instance;
+            stored.contains(instance) || reassigned.contains(address)
+        });
         superseded.map(|(key, _)| key.clone()).collect()
     }
 
@@ -291,6 +314,11 @@ impl AnnouncementList {
 
         (old != new).then_some(AnnouncementChange { key, old, new })
     }
+}
+
+/// `None` for a reservation.
+fn address_and_service(instance: &ParsedAnnouncement) -> Option<(Seed, String)> {
+    Some((instance.seed.clone()?, instance.service.clone()))
 }
 
 /// The request for the keys with a prefix.
@@ -477,6 +505,31 @@ mod tests {
             "",
         )]));
         assert!(list.accepted.is_empty());
+    }
+
+    #[test]
+    fn another_service_supersedes_a_retained_announcement_only_if_it_is_new_at_the_address() {
+        let [admin, shop, web] = ["admin", "shop", "web"].map(|service| KeyValue {
+            key: format!("services/{service}/a").into(),
+            ..announcement("a", "a", LEASE)
+        });
+
+        // The store keeps the key of `admin`, and loses that of `web`.
+        for (before, loss) in [
+            (
+                vec![admin.clone(), web.clone()],
+                ListUpdate::Restored(vec![admin.clone()]),
+            ),
+            (vec![admin.clone()], ListUpdate::Expired(vec![web])),
+        ] {
+            let mut list = AnnouncementList::new(Arc::default());
+            list.update(ListUpdate::All(before));
+            list.update(loss);
+            assert_eq!(accepted_lines(&list), ["admin a:1", "web a:1"]);
+
+            list.update(ListUpdate::All(vec![admin.clone(), shop.clone()]));
+            assert_eq!(accepted_lines(&list), ["admin a:1", "shop a:1"]);
+        }
     }
 
     #[test]
