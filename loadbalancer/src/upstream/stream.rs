@@ -111,7 +111,8 @@ fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
     let message = error.to_string();
     match error.reason() {
         _ if is_unprocessed_after_goaway(error) => UpstreamError::Closing(message),
-        // The backend has reset the stream with `REFUSED_STREAM`.
+        // With `REFUSED_STREAM`, a backend guarantees that it has not processed the request, so any
+        // method may be retried (RFC 9113, 8.7). gRPC libraries rely on that too.
         _ if was_refused(error) => UpstreamError::NotExecuted(message),
         Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
         // An error without an HTTP/2 reason comes from the connection itself.

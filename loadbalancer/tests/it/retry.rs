@@ -19,6 +19,7 @@ use crate::support::*;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const UNKNOWN_OUTCOME_MESSAGE: &str =
     "etcdserver: request timed out, possibly due to connection lost";
 
@@ -115,47 +116,58 @@ async fn close_after_request(
     counter: Arc<AtomicUsize>,
     go_away: Option<&'static [u8]>,
 ) {
-    // HTTP/2 begins with a preface of 24 bytes, and a health check with `GET /readyz`.
-    let mut first_bytes = [0u8; 4];
-    stream.read_exact(&mut first_bytes).await.unwrap();
-    let is_http1 = first_bytes != *b"PRI ";
-    if is_http1 {
-        let mut rest = vec![0; 10_000];
-        let len = stream.read(&mut rest).await.unwrap();
-        if rest[..len].starts_with(b"/readyz") {
-            stream.write_all(READY_RESPONSE).await.unwrap();
-        } else {
-            counter.fetch_add(1, SeqCst);
-        }
-        return;
+    let mut first_bytes = [0u8; 3];
+    while stream.peek(&mut first_bytes).await.unwrap() < 3 {}
+    let is_http2 = first_bytes == *b"PRI";
+    if is_http2 {
+        return match go_away {
+            Some(go_away) => send_goaway_after_request(stream, &counter, go_away).await,
+            None => close_after_call(stream, &counter).await,
+        };
     }
 
-    let mut rest_of_preface = [0u8; 20];
-    stream.read_exact(&mut rest_of_preface).await.unwrap();
+    let mut request = vec![0; 10_000];
+    let len = stream.read(&mut request).await.unwrap();
+    if request[..len].starts_with(b"GET /readyz") {
+        stream.write_all(READY_RESPONSE).await.unwrap();
+    } else {
+        counter.fetch_add(1, SeqCst);
+    }
+}
+
+/// Counts the first call of a client, and closes the connection. The balancer's own requests for
+/// the member list are only refused.
+async fn close_after_call(stream: TcpStream, counter: &AtomicUsize) {
+    let mut connection = h2::server::handshake(stream).await.unwrap();
+    while let Some(Ok((request, mut respond))) = connection.accept().await {
+        if request.uri().path() != MEMBER_LIST {
+            counter.fetch_add(1, SeqCst);
+            return;
+        }
+        respond.send_reset(h2::Reason::REFUSED_STREAM);
+    }
+}
+
+async fn send_goaway_after_request(mut stream: TcpStream, counter: &AtomicUsize, go_away: &[u8]) {
+    let mut preface = [0u8; 24];
+    stream.read_exact(&mut preface).await.unwrap();
     stream.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
 
-    let hpack_headers = loop {
+    loop {
         let mut frame_header = [0u8; 9];
         stream.read_exact(&mut frame_header).await.unwrap();
         let [len_high, len_middle, len_low, frame_type, ..] = frame_header;
         let len = u32::from_be_bytes([0, len_high, len_middle, len_low]) as usize;
-        let mut payload = vec![0; len];
-        stream.read_exact(&mut payload).await.unwrap();
+        stream.read_exact(&mut vec![0; len]).await.unwrap();
         if frame_type == HEADERS_FRAME_TYPE {
-            break payload;
+            break;
         }
-    };
-    // Calls of the `Status` method are not counted.
-    let is_status_call = hpack_headers.windows(6).any(|window| window == b"Status");
-    if !is_status_call {
-        counter.fetch_add(1, SeqCst);
     }
+    counter.fetch_add(1, SeqCst);
 
-    if let Some(go_away) = go_away {
-        stream.write_all(go_away).await.unwrap();
-        // Closing with unread input would reset the connection.
-        let _ = stream.read_to_end(&mut Vec::new()).await;
-    }
+    stream.write_all(go_away).await.unwrap();
+    // Closing with unread input would reset the connection.
+    let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
 /// Returns a balancer, the request count of its closing backend, and its healthy backend.
@@ -196,7 +208,7 @@ async fn a_write_whose_connection_broke_is_not_sent_twice() {
     assert_eq!((unknown_outcomes, good.request_count()), (5, 5));
     let counted_as_unknown = fixture.pool(Kind::Node).broken;
     assert_eq!(counted_as_unknown, 5);
-    assert!(requests_to_closing_backend.load(SeqCst) > 0);
+    assert_eq!(requests_to_closing_backend.load(SeqCst), 5);
 }
 
 #[tokio::test]
@@ -213,7 +225,7 @@ async fn read_on_a_broken_connection_is_retried_on_another_backend() {
         );
     }
     assert_eq!(good.request_count(), 10);
-    assert!(requests_to_closing_backend.load(SeqCst) > 0);
+    assert_eq!(requests_to_closing_backend.swap(0, SeqCst), 5);
 
     for _ in 0..4 {
         assert_eq!(
@@ -221,6 +233,7 @@ async fn read_on_a_broken_connection_is_retried_on_another_backend() {
             "good:"
         );
     }
+    assert_eq!(requests_to_closing_backend.load(SeqCst), 2);
 }
 
 #[tokio::test]
@@ -540,22 +553,32 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
 #[tokio::test]
 async fn response_timeout_returns_504_without_a_retry() {
     let app = TestBackend::start(|_| std::future::pending()).await;
+    let other = TestBackend::echo("other").await;
     let mut config = test_config();
     config.limits.response_timeout = RESPONSE_TIMEOUT;
+    // A single health check, because another one could time out when the clock skips ahead.
+    config.check.interval = Duration::from_secs(3600);
     let fixture = Fixture::start(config).await;
-    fixture.resolver.set("apps", [app.addr]);
-    fixture.wait_until_usable(Kind::Web, 1).await;
+    fixture.resolver.set("apps", [app.addr, other.addr]);
+    fixture.wait_until_usable(Kind::Web, 2).await;
 
-    let request = http::Request::post("/")
-        .header("host", "a")
-        .body(full_body("x"))
-        .unwrap();
+    // A read would be safe to repeat. Round-robin follows the order of the addresses.
+    if other.addr < app.addr {
+        assert_eq!(
+            fixture.http1_body(Kind::Web, get_request("/")).await,
+            "other:"
+        );
+    }
+    let requests_to_other = other.request_count();
     // Once the request has reached the app, this advances the clock by `RESPONSE_TIMEOUT`.
-    let (response, body) = fixture.send_and_time_out(&app, request).await;
+    let (response, body) = fixture.send_and_time_out(&app, get_request("/")).await;
 
     assert_eq!(response.status(), 504);
     assert!(body.contains("\"unknown\""), "{body}");
-    assert_eq!(app.request_count(), 1);
+    assert_eq!(
+        (app.request_count(), other.request_count()),
+        (1, requests_to_other)
+    );
 }
 
 /// A node that never answers calls or pings. Once `true` is sent on the returned channel, it
@@ -600,8 +623,8 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
     fixture.wait_until_usable(Kind::Node, 2).await;
 
     let client = fixture.connect_http2().await;
-    // Round-robin sends two of the four calls to the node that never answers. A write that is stuck
-    // there may have been executed, so it fails with UNAVAILABLE.
+    // Round-robin sends one read and one write to the node that never answers. That write may have
+    // been executed, so it fails with UNAVAILABLE.
     let calls = [RANGE, RANGE, PUT, PUT].map(|path| {
         let client = client.clone();
         tokio::spawn(async move { client.call(path, "key").await })
@@ -631,20 +654,8 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
     );
     let mut write_statuses = statuses[2..].to_vec();
     write_statuses.sort();
-    assert!(
-        write_statuses
-            .iter()
-            .all(|status| status == GRPC_OK || status == GRPC_UNAVAILABLE)
-    );
-    // Each of the four calls has either reached the healthy node once, or failed as a write.
-    assert_eq!(
-        good.request_count()
-            + write_statuses
-                .iter()
-                .filter(|status| *status == GRPC_UNAVAILABLE)
-                .count(),
-        4
-    );
+    assert_eq!(write_statuses, [GRPC_OK, GRPC_UNAVAILABLE]);
+    assert_eq!(good.request_count(), 3, "the stuck write is not retried");
 }
 
 #[tokio::test]
