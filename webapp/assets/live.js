@@ -17,6 +17,9 @@
   let timer = null;
   let after = null;
   let isLoading = false;
+  // Whether the page has been without a connection since it was loaded. The store may have been
+  // restored meanwhile, and then `after` no longer identifies what the page shows.
+  let wasDisconnected = false;
   let refreshedAt = -Infinity;
   // Whether the list lacks new names, because making room for them would have removed the focused row.
   let isBehind = false;
@@ -43,6 +46,7 @@
 
   function listen() {
     stop();
+    wasDisconnected ||= document.hidden;
     // Browsers limit the connections to a site, so hidden pages have none.
     if (document.hidden || after === null || isLoading) return;
     source = new EventSource("/events?after=" + encodeURIComponent(after));
@@ -52,10 +56,14 @@
       if (add([...template.content.querySelectorAll("tr")])) after = event.lastEventId;
       else refresh();
     });
-    source.addEventListener("open", showConnection);
+    source.addEventListener("open", () => {
+      showConnection();
+      if (wasDisconnected) refresh();
+    });
     source.addEventListener("missed", refresh);
     // The browser reconnects after a lost connection, but not after an error response.
     source.addEventListener("error", () => {
+      wasDisconnected = true;
       if (source?.readyState === EventSource.CLOSED) later(listen, RETRY_MS);
     });
   }
@@ -97,6 +105,7 @@
     unannounced += rows().filter((row) => !before.includes(row)).length;
     announce();
     isBehind = false;
+    wasDisconnected = false;
     after = main().dataset.revision;
     listen();
   }
@@ -206,6 +215,7 @@
   function begin() {
     setClock(document);
     localize(document);
+    wasDisconnected = false;
     after = document.querySelector("[data-revision]")?.dataset.revision ?? null;
     listen();
   }
@@ -215,6 +225,9 @@
   // A page that the browser restores from its back/forward cache has no connection.
   addEventListener("pageshow", (event) => event.persisted && listen());
   document.addEventListener("pagereplaced", begin);
-  addEventListener("pagehide", stop);
+  addEventListener("pagehide", () => {
+    wasDisconnected = true;
+    stop();
+  });
   begin();
 })();

@@ -7,11 +7,13 @@
 use crate::clock::Clock;
 use crate::entry::{Entry, StoredEntry};
 use crate::first_page::FirstPageCache;
+use crate::list::StoreVersion;
 use crate::live::Names;
 use crate::name::Name;
 use crate::problem::Problem;
 use crate::registry::{Registration, Registry, StoreError};
 use crate::request_metrics::RequestMetrics;
+use crate::shared_read::SharedRead;
 use crate::submission::Submission;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -27,6 +29,8 @@ pub struct App {
     pub(crate) registry: Registry,
     pub(crate) first_page: FirstPageCache,
     pub(crate) name_feed: Arc<Names>,
+    /// Shared by the event streams, which may all check the store at the same moment.
+    pub(crate) store_version: SharedRead<StoreVersion>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: String,
     pub(crate) console_url: Option<String>,
@@ -48,6 +52,7 @@ impl App {
             registry,
             first_page: FirstPageCache::new(PAGE_LEN),
             name_feed,
+            store_version: SharedRead::new(),
             clock,
             host,
             console_url: None,

@@ -7,13 +7,14 @@
 //!
 //! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection,
 //! otherwise in `?after=`. An instance that has not reached this revision yet sends nothing until
-//! it has.
+//! it has. If the store itself has not reached it, as after a restore, the client gets `missed`.
 //!
 //! This module writes the format itself, because axum's `Sse` can neither share one event among
 //! many clients nor send several events in one chunk.
 
 use crate::app::App;
-use crate::live::{FeedItem, NameBatch};
+use crate::list::read_version;
+use crate::live::{FeedConnection, FeedItem, NameBatch};
 use crate::pages;
 use crate::problem::Problem;
 use crate::urls::parse_fields;
@@ -61,6 +62,7 @@ pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request)
         feed_changes: app.name_feed.subscribe(),
         app,
         last_revision,
+        checked_connection: None,
         is_finished: false,
         _permit: permit,
     };
@@ -76,6 +78,8 @@ struct EventSubscriber {
     feed_changes: watch::Receiver<()>,
     /// The last revision that it has received.
     last_revision: i64,
+    /// The feed's connection to the store when `last_revision` was last checked.
+    checked_connection: Option<FeedConnection>,
     /// Whether the stream ends after the current chunk.
     is_finished: bool,
     _permit: OwnedSemaphorePermit,
@@ -96,6 +100,11 @@ impl EventSubscriber {
             // Mark the current state as seen before reading the feed, so that any later change
             // ends the wait below.
             self.feed_changes.mark_unchanged();
+            if !self.is_finished && self.is_revision_lost().await {
+                self.is_finished = true;
+                return Some(MISSED_EVENT.to_owned());
+            }
+
             let events = self.take_available_events();
             if !events.is_empty() {
                 return Some(events);
@@ -109,6 +118,22 @@ impl EventSubscriber {
                 Err(_) => return Some(KEEP_ALIVE_COMMENT.to_owned()),
             }
         }
+    }
+
+    /// Whether a restore has made the client's revision meaningless. This reads the store once for
+    /// each connection of the feed.
+    async fn is_revision_lost(&mut self) -> bool {
+        let app = &self.app;
+        let connection = app.name_feed.connection();
+        match self.checked_connection.replace(connection) {
+            Some(checked) if checked == connection => return false,
+            Some(checked) if connection.has_replaced_watch_of(checked) => return true,
+            _ => {}
+        }
+
+        // An outage also interrupts the feed's watch, so a failed read is repeated after it.
+        let version = app.store_version.get(|_| read_version(&app.registry)).await;
+        version.is_ok_and(|version| version.revision() < self.last_revision)
     }
 
     fn take_available_events(&mut self) -> String {

@@ -64,7 +64,7 @@ impl StoreVersion {
             && self.total == other.total
     }
 
-    fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.header
             .map_or(LATEST_REVISION, |header| header.revision)
     }

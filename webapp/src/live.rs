@@ -11,10 +11,15 @@
 //!
 //! Any other change to the names, such as a deletion, also makes listeners read the list again.
 //! Only the store knows which name moves up to fill a page.
+//!
+//! A restored store reuses revisions. The client library resumes a watch there as if nothing had
+//! happened, so the feed checks the store each time, and starts a new watch if it was replaced.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, prefix_end};
-use kv_client::{Client, Error, WatchItem};
+use crate::list::read_version;
+use crate::registry::Registry;
+use kv_client::{Client, Error, Watch, WatchItem};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
 use std::collections::VecDeque;
@@ -62,6 +67,24 @@ pub(crate) enum FeedItem {
     Closed,
 }
 
+/// Identifies a connection of the feed to the store. The store can only be replaced between two of
+/// them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct FeedConnection {
+    /// How many watches have been started.
+    watches: u64,
+    /// How often a watch has resumed.
+    resumptions: u64,
+}
+
+impl FeedConnection {
+    /// Whether the watch of an earlier connection has been given up. Its revisions may then belong
+    /// to another store.
+    pub(crate) fn has_replaced_watch_of(self, earlier: FeedConnection) -> bool {
+        earlier.watches > 0 && earlier.watches != self.watches
+    }
+}
+
 /// A feed of recently registered names. This instance's watch fills it, and listeners read it.
 pub struct Names {
     state: Mutex<FeedState>,
@@ -75,6 +98,7 @@ pub struct Names {
 #[derive(Default)]
 struct FeedState {
     start_revision: Option<i64>,
+    connection: FeedConnection,
     recent_batches: VecDeque<Arc<NameBatch>>,
     revisions_since_wake_up: usize,
     is_closed: bool,
@@ -130,7 +154,8 @@ impl Names {
         self.wake_ups.send_replace(());
     }
 
-    /// Watches the prefix `BY_NAME`, which has one key per name, until the watch ends or fails.
+    /// Watches the prefix `BY_NAME`, which has one key per name, until the watch ends or fails, or
+    /// the store is replaced.
     async fn watch_once(&self, client: &Client) -> Result<(), Error> {
         let mut watch = client
             .watch(WatchCreateRequest {
@@ -140,10 +165,19 @@ impl Names {
             })
             .await?;
         self.reset_to_revision(watch.created_revision());
+        let cluster_id = watch.header().cluster_id;
 
         while let Some(item) = watch.next().await {
-            if let WatchItem::Events { events, .. } = item? {
-                self.apply_events(&events);
+            match item? {
+                WatchItem::Events { events, .. } => self.apply_events(&events),
+                WatchItem::Resumed { .. } => {
+                    if is_store_replaced(client, &watch, cluster_id).await {
+                        tracing::info!("the store was restored or replaced; open pages reload");
+                        break;
+                    }
+                    self.update_state(|state| state.connection.resumptions += 1);
+                }
+                _ => {}
             }
         }
         Ok(())
@@ -151,7 +185,15 @@ impl Names {
 
     /// Drops the recent names, because a new watch delivers only those after this revision.
     pub(crate) fn reset_to_revision(&self, revision: i64) {
-        self.update_state(|state| state.reset(revision));
+        self.update_state(|state| {
+            state.reset(revision);
+            state.connection.watches += 1;
+        });
+    }
+
+    /// The current connection to the store, or the last one.
+    pub(crate) fn connection(&self) -> FeedConnection {
+        self.lock_state().connection
     }
 
     /// Adds events. They must contain whole revisions, in order.
@@ -219,6 +261,30 @@ impl Names {
     /// Reserves a slot for a listener. `None` if there are too many.
     pub(crate) fn try_reserve_listener(&self) -> Option<OwnedSemaphorePermit> {
         self.listener_permits.clone().try_acquire_owned().ok()
+    }
+}
+
+/// Whether a watch has resumed on another cluster than the one with `cluster_id`, or on one that
+/// has lost revisions.
+async fn is_store_replaced(client: &Client, watch: &Watch, cluster_id: u64) -> bool {
+    let header = watch.header();
+    let last_revision = watch.next_revision() - 1;
+    if header.cluster_id != cluster_id {
+        return true;
+    }
+    if header.revision >= last_revision {
+        return false;
+    }
+
+    // The node may only be lagging, which a linearizable read rules out.
+    let registry = Registry::new(client.clone());
+    loop {
+        match read_version(&registry).await {
+            Ok(version) => return version.revision() < last_revision,
+            Err(error) if error.is_outage() => sleep(RETRY_DELAY).await,
+            // A new watch is safe in any case.
+            Err(_) => return true,
+        }
     }
 }
 

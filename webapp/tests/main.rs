@@ -3,5 +3,6 @@
 
 mod api;
 mod common;
+mod events;
 mod failures;
 mod pages;

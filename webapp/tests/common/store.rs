@@ -2,19 +2,22 @@
 //! fail.
 //!
 //! The fake store supports only equality of create revisions, puts, and ranges in ascending key
-//! order at the latest revision. It rejects everything else, so that a test cannot pass by
-//! accident.
+//! order at the latest revision. Watches get only what transactions write while they are open.
+//! The store rejects everything else, so that a test cannot pass by accident.
 
+use futures::channel::mpsc;
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
+use kv_proto::etcdserverpb::watch_request::RequestUnion;
+use kv_proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use kv_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse,
+    ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use kv_proto::mvccpb::KeyValue;
+use kv_proto::mvccpb::{Event, KeyValue};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Bound;
@@ -22,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 /// How a call fails.
 pub enum Fault {
@@ -63,6 +66,14 @@ struct StoreState {
     /// Number of keys that each range returned.
     range_sizes: Vec<usize>,
     txn_count: usize,
+    watches: Vec<OpenWatch>,
+    /// Signals each new watch.
+    new_watches: watch::Sender<()>,
+}
+
+struct OpenWatch {
+    request: WatchCreateRequest,
+    responses: mpsc::UnboundedSender<Result<WatchResponse, Status>>,
 }
 
 #[derive(Clone)]
@@ -91,6 +102,7 @@ impl FakeStore {
         tokio::spawn(
             tonic::transport::Server::builder()
                 .add_service(service)
+                .add_service(WatchServer::new(KvService(store.state.clone())))
                 .serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown),
         );
         store
@@ -156,6 +168,28 @@ impl FakeStore {
         state.cluster_id += 1;
         state.revision = 0;
         state.keys.clear();
+    }
+
+    /// Ends all watches and deletes all keys, like the restore of a backup without names.
+    pub fn restore_empty(&self, cluster_id: u64, revision: i64) {
+        let mut state = self.state();
+        state.cluster_id = cluster_id;
+        state.revision = revision;
+        state.keys.clear();
+        state.watches.clear();
+    }
+
+    /// Ends all watches, like a node that stops.
+    pub fn interrupt_watches(&self) {
+        self.state().watches.clear();
+    }
+
+    /// Waits until a watch is open.
+    pub async fn wait_for_watch(&self) {
+        let mut new_watches = self.state().new_watches.subscribe();
+        while self.state().watches.is_empty() {
+            new_watches.changed().await.expect("the store exists");
+        }
     }
 
     /// How many keys each range returned since the last call.
@@ -254,12 +288,42 @@ impl StoreState {
             more: matches.len() > limit,
             count: matches.len() as i64,
             kvs,
-            header: Some(ResponseHeader {
-                cluster_id: self.cluster_id,
-                revision: self.revision,
-                ..ResponseHeader::default()
-            }),
+            header: Some(self.header()),
         })
+    }
+
+    fn header(&self) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.cluster_id,
+            revision: self.revision,
+            ..ResponseHeader::default()
+        }
+    }
+
+    fn notify_watches(&self, put: &PutRequest) {
+        let kv = KeyValue {
+            key: put.key.clone(),
+            value: put.value.clone(),
+            mod_revision: self.revision,
+            version: 1,
+            ..KeyValue::default()
+        };
+        let response = WatchResponse {
+            header: Some(self.header()),
+            events: vec![Event {
+                kv: Some(kv),
+                ..Event::default()
+            }],
+            ..WatchResponse::default()
+        };
+
+        for OpenWatch { request, responses } in &self.watches {
+            let has_key = (&request.key..&request.range_end).contains(&&put.key);
+            if has_key && request.start_revision <= self.revision {
+                // This fails if the client has dropped the watch.
+                let _ = responses.unbounded_send(Ok(response.clone()));
+            }
+        }
     }
 
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -312,6 +376,7 @@ impl StoreState {
                     "the app never overwrites: {:?}",
                     put.key
                 );
+                self.notify_watches(&put);
                 OpResponse::ResponsePut(PutResponse::default())
             }
             Some(Op::RequestRange(range)) => OpResponse::ResponseRange(self.range(&range)?),
@@ -426,5 +491,37 @@ impl Kv for KvService {
         _: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         Err(Status::unimplemented("the app never compacts"))
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for KvService {
+    type WatchStream = mpsc::UnboundedReceiver<Result<WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        requests: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let first = requests.into_inner().message().await?;
+        let Some(RequestUnion::CreateRequest(request)) =
+            first.and_then(|first| first.request_union)
+        else {
+            return Err(Status::unimplemented("a stream begins by creating a watch"));
+        };
+
+        let mut state = self.state();
+        let (responses, stream) = mpsc::unbounded();
+        let created = WatchResponse {
+            header: Some(state.header()),
+            created: true,
+            ..WatchResponse::default()
+        };
+        responses
+            .unbounded_send(Ok(created))
+            .expect("the receiver exists");
+
+        state.watches.push(OpenWatch { request, responses });
+        state.new_watches.send_replace(());
+        Ok(Response::new(stream))
     }
 }
