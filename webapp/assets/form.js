@@ -155,6 +155,25 @@
   }
 
   /**
+   * Tells a visitor who edits a waiting name that the page will not send it automatically.
+   * @param {HTMLElement} outage The notice that promises to finish the registration.
+   */
+  function explainEdits(outage) {
+    const input = nameField();
+    const promise = outage.querySelector(".with-script");
+    const notice = input.form.querySelector(".sending");
+
+    input.addEventListener("input", () => {
+      const isEdited = input.value !== input.defaultValue;
+      // The notice is a live region, so it must not change with every key.
+      if (!outage.isConnected || promise.hidden === isEdited) return;
+      promise.hidden = isEdited;
+      notice.className = isEdited ? "sending notice waiting" : "sending";
+      notice.textContent = isEdited ? "You have edited the name. Press Register to send it." : "";
+    });
+  }
+
+  /**
    * Waits on the outage page until the store is back. Then resends the form, or shows the page.
    * @param {boolean} isRegistering Whether the visitor has already sent the name in the form.
    */
@@ -181,7 +200,11 @@
     if (input?.autofocus && input.value === input.defaultValue) input.setSelectionRange(input.value.length, input.value.length);
 
     const outage = document.getElementById("outage");
-    if (outage) resumeAfterOutage("registering" in outage.dataset);
+    if (!outage) return;
+
+    const isRegistering = "registering" in outage.dataset;
+    if (isRegistering) explainEdits(outage);
+    resumeAfterOutage(isRegistering);
   }
 
   document.addEventListener("submit", (event) => {
