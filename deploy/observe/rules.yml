@@ -221,15 +221,16 @@ groups:
             `curl NODE:2379/readyz?verbose` shows what is wrong with a node. Its log has the details.
 
       - alert: QuorateFileDescriptors
-        expr: process_open_fds{job="quorate"} / process_max_fds{job="quorate"} > 0.9
+        # A node withholds 300 descriptors from clients, and accepts at most 32,768 connections.
+        expr: process_open_fds{job="quorate"} / clamp(process_max_fds{job="quorate"} - 300, 1, 32768) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operating/runbooks.md#quoratefiledescriptors
-          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors."
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of the file descriptors that clients can have."
           description: >-
-            It will close idle connections, and then reject new ones. Raise the hard limit (`ulimit -Hn`, LimitNOFILE), or find the
-            client with too many connections.
+            It will close idle connections, and then reject new ones. Find the client with too many connections, or raise
+            the hard limit (`ulimit -Hn`, LimitNOFILE) if it is below 33,100.
 
       - alert: QuorateAuditLinesDropped
         expr: increase(quorate_audit_dropped_lines_total{job="quorate"}[15m]) > 0
