@@ -135,8 +135,7 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
     cluster.failure_tolerance = cluster
         .failure_tolerance
         .map(|leader_estimate| problems::failure_tolerance(&input, leader_estimate));
-    let availability = problems::describe_availability(&cluster, &copies, &findings);
-    cluster.summary = format!("{availability}. {}", problems::describe_tolerance(&cluster));
+    cluster.summary = problems::summarize(&cluster, &copies, &findings);
     cluster.problems = findings
         .iter()
         .map(|finding| finding.problem.clone())

@@ -22,3 +22,14 @@ pub(super) fn format_size(bytes: u64) -> String {
 pub(super) fn percent(used: u64, limit: u64) -> u64 {
     used.saturating_mul(100).checked_div(limit).unwrap_or(100)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_below_one_mib_is_given_in_kib() {
+        assert_eq!(format_size(512 << 10), "512 KiB");
+        assert_eq!(format_size(1 << 20), "1 MiB");
+    }
+}

@@ -294,7 +294,7 @@ fn member_in_a_minority_reports_no_leader() {
     assert_eq!((merged.leader, merged.failure_tolerance), (None, None));
     assert_eq!(
         merged.summary,
-        "Reads and writes fail. No leader: 1 of 3 voters responds, but 2 are needed"
+        "Reads and writes fail, as seen from n1. No leader: 1 of 3 voters responds, but 2 are needed"
     );
     assert_eq!(
         (&*merged.problems[0].severity, merged.problems.len()),
@@ -361,7 +361,7 @@ fn a_learner_does_not_decide_who_leads() {
     assert_eq!(merged.leader, None);
     assert_eq!(
         merged.summary,
-        "Reads and writes fail. No leader: 1 of 3 voters responds, but 2 are needed"
+        "Reads and writes fail, as seen from n4. No leader: 1 of 3 voters responds, but 2 are needed"
     );
     assert_eq!(merged.problems[0].severity, "error");
     let roles: Vec<&str> = merged.members.iter().map(|member| &*member.role).collect();
@@ -545,8 +545,16 @@ fn the_summary_begins_with_rejected_writes() {
 
     let disk_full = "log: the disk has been full for 9 s";
     for (case, results, expected) in [
-        ("no space", with_alarm("NOSPACE"), "Writes are rejected. "),
-        ("corrupt", with_alarm("CORRUPT"), "Writes are rejected. "),
+        (
+            "no space",
+            with_alarm("NOSPACE"),
+            "Writes are rejected: the alarm NOSPACE is active. 2 of 3 voters respond",
+        ),
+        (
+            "corrupt",
+            with_alarm("CORRUPT"),
+            "Writes are rejected: the alarm CORRUPT is active. ",
+        ),
         (
             "standby",
             with_failing_check(N1, "standby: not promoted"),
@@ -555,7 +563,7 @@ fn the_summary_begins_with_rejected_writes() {
         (
             "the leader's disk",
             with_failing_check(N2_LEADER, disk_full),
-            "Writes are rejected. ",
+            "Writes are rejected: the leader's disk is full. ",
         ),
         (
             "the disk of a member that is down",
@@ -565,6 +573,9 @@ fn the_summary_begins_with_rejected_writes() {
     ] {
         let summary = merge(&results).summary;
         assert!(summary.starts_with(expected), "{case}: {summary}");
+        if summary.starts_with("Writes are rejected") {
+            assert!(!summary.contains(" lose "), "{case}: {summary}");
+        }
     }
 }
 

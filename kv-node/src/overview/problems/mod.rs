@@ -48,9 +48,9 @@ pub(super) use input::DiagnosisInput;
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
 // `Audience` says who reads a finding: anybody, or an administrator, who may see names.
 pub(super) use sharing::{Audience, SharedResourceInput, needs_key_sizes};
-pub(super) use summary::{
-    describe_availability, describe_tolerance, is_standby, responding_voters,
-};
+#[cfg(test)]
+pub(super) use summary::describe_tolerance;
+pub(super) use summary::{is_standby, responding_voters, summarize};
 pub(super) use tolerance::failure_tolerance;
 
 /// Everything that needs attention, the most urgent first. `compatible_with` has the members for

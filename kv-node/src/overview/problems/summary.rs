@@ -12,23 +12,67 @@ use kv_proto::{
 
 use super::finding::{Code, Finding};
 
-/// Whether clients can read and write, in a sentence without its full stop.
-pub(in crate::overview) fn describe_availability(
+/// The first line of the status, without its last full stop.
+pub(in crate::overview) fn summarize(
     cluster: &Cluster,
     copies: &Copies,
     findings: &[Finding],
-) -> &'static str {
+) -> String {
+    let tolerance = describe_tolerance(cluster);
     let Some(leader) = &cluster.leader else {
-        return "Reads and writes fail";
+        let viewpoint = describe_partial_view(cluster).unwrap_or_default();
+        return format!("Reads and writes fail{viewpoint}. {tolerance}");
     };
 
     if is_standby(cluster, copies) || needs_restore(cluster) || needs_archive_access(cluster) {
-        return "Reads and writes are rejected";
+        return format!("Reads and writes are rejected. {tolerance}");
     }
 
+    // What the cluster can lose is left out, because it would suggest that the cluster works.
+    if let Some(cause) = cause_of_rejected_writes(cluster, leader, findings) {
+        let responding = describe_responding_voters(cluster);
+        return format!("Writes are rejected: {cause}. {responding}");
+    }
+
+    // The tolerance is unknown without a report from the leader, and negative if so many voters are
+    // stalled that no quorum can store a write.
+    let availability = match cluster.failure_tolerance {
+        None => "Reads and writes may fail",
+        Some(..0) => "Writes fail",
+        Some(_) => "Reads and writes work",
+    };
+    format!("{availability}. {tolerance}")
+}
+
+/// Names the reporting member if some members do not respond to it: they may have a leader that it
+/// cannot reach.
+fn describe_partial_view(cluster: &Cluster) -> Option<String> {
+    if cluster.members.iter().all(is_responding) {
+        return None;
+    }
+
+    let mut members = cluster.members.iter();
+    let reporter = members.find(|member| member.id == cluster.reported_by)?;
+    Some(format!(", as seen from {}", reporter.name))
+}
+
+/// Why the leader, whose ID is `leader`, rejects writes. `None` if it accepts them.
+fn cause_of_rejected_writes(
+    cluster: &Cluster,
+    leader: &String,
+    findings: &[Finding],
+) -> Option<String> {
     let is_leader_disk_full = findings
         .iter()
         .any(|finding| finding.code == Code::DiskFull && finding.culprits.contains(leader));
+    if is_leader_disk_full {
+        return Some("the leader's disk is full".to_owned());
+    }
+
+    if let Some(alarm) = cluster.alarms.first() {
+        return Some(format!("the alarm {} is active", alarm.kind));
+    }
+
     // The leader rejects writes as soon as its quota is used up, which is before the alarm is
     // committed.
     let is_leader_over_quota = cluster
@@ -37,17 +81,7 @@ pub(in crate::overview) fn describe_availability(
         .filter(|member| member.id == *leader)
         .filter_map(|member| member.node.as_ref())
         .any(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes);
-    if !cluster.alarms.is_empty() || is_leader_disk_full || is_leader_over_quota {
-        return "Writes are rejected";
-    }
-
-    // The tolerance is unknown without a report from the leader, and negative if so many voters are
-    // stalled that no quorum can store a write.
-    match cluster.failure_tolerance {
-        None => "Reads and writes may fail",
-        Some(..0) => "Writes fail",
-        Some(_) => "Reads and writes work",
-    }
+    is_leader_over_quota.then(|| "the quota is used up".to_owned())
 }
 
 /// Whether the cluster is a standby. If it is the target of `quorate migrate`, the leader's status
@@ -180,13 +214,19 @@ pub(super) fn describe_quorum(cluster: &Cluster) -> String {
         };
     }
 
+    format!(
+        "{}, but {needed} are needed",
+        describe_responding_voters(cluster)
+    )
+}
+
+/// A clause such as `2 of 3 voters respond`.
+fn describe_responding_voters(cluster: &Cluster) -> String {
+    let responding = responding_voters(cluster);
     let verb = if responding == 1 {
         "responds"
     } else {
         "respond"
     };
-    format!(
-        "{responding} of {} voters {verb}, but {needed} are needed",
-        cluster.voters
-    )
+    format!("{responding} of {} {verb}", count(cluster.voters, "voter"))
 }

@@ -561,11 +561,14 @@ fn full_quota_shows_rejected_writes_before_the_alarm() {
         let mut fixture = TestCluster::new(3);
         fixture.node_mut(0).db_used_bytes = used_bytes;
         let no_archive_or_standby = Copies::default();
-        super::describe_availability(&fixture.cluster, &no_archive_or_standby, &[])
+        super::summarize(&fixture.cluster, &no_archive_or_standby, &[])
     };
 
-    assert_eq!(headline(999 << 20), "Reads and writes work");
-    assert_eq!(headline(1000 << 20), "Writes are rejected");
+    assert!(headline(999 << 20).starts_with("Reads and writes work. "));
+    assert_eq!(
+        headline(1000 << 20),
+        "Writes are rejected: the quota is used up. 3 of 3 voters respond"
+    );
 }
 
 #[test]
