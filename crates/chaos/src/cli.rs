@@ -23,7 +23,7 @@ use crate::{
     capabilities::{Capabilities, PartitionSupport},
     cluster::{
         Build, Cluster, ClusterConfig, Software, current_binary, is_on_memory_file_system,
-        set_credentials,
+        set_login,
     },
     fault::InjectedFault,
     fault_timer::OPERATIONS_PER_FAULT_MIN,
@@ -389,7 +389,7 @@ async fn set_up_cluster(
     dir: &Path,
 ) -> anyhow::Result<Cluster> {
     if args.compose || args.demo.is_some() {
-        set_credentials(args.login.credentials()?);
+        set_login(&args.login)?;
     }
     if args.compose {
         return Cluster::attach_to_compose()

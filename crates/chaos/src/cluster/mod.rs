@@ -20,6 +20,7 @@ mod frontend_access;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;
+mod login;
 mod member_change;
 mod members;
 pub(crate) mod metrics;
@@ -43,9 +44,10 @@ use compose::ComposeProject;
 pub(crate) use corruption::DataPart;
 use frontend::FrontendServers;
 pub(crate) use frontend::FrontendUrls;
+pub(crate) use login::{connect, set_login};
 pub(crate) use member_change::retry;
 use node::NodeRuntime;
-pub(crate) use node::{Node, RunState, client_config, set_credentials, status_client};
+pub(crate) use node::{Node, RunState, client_config, status_client};
 use temporary::NodeLauncher;
 // `Software` is Quorate or etcd, and `Build` selects the binary that a node runs.
 pub(crate) use temporary::{Build, ClusterConfig, Software, current_binary};
@@ -194,7 +196,7 @@ impl Cluster {
         let mut config = client_config(self.nodes.iter().map(|node| &node.client_url));
         // A membership change has time for at least three attempts.
         config.request_timeout = member_change::MEMBER_CHANGE_TIMEOUT / 3;
-        Ok(Client::new(config)?)
+        connect(config)
     }
 
     /// Deletes the keys of one run. Other keys below [`WORKLOAD_KEY_PREFIX`] may belong to the

@@ -1,11 +1,10 @@
 //! A node, which runs as a process, in a container or in a demo.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kv_client::{Client, Config, Credentials};
+use kv_client::{Client, Config};
 use kv_process::child::Restartable;
 use kv_proto::etcdserverpb::{HashKvResponse, RangeRequest, StatusResponse};
 
@@ -13,6 +12,7 @@ use super::clock::FakeClock;
 use super::container::Container;
 use super::demo_child::DemoChild;
 use super::disk::Disk;
+use super::login::{connect, credentials};
 
 /// Timeout for requests about a node's state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,22 +74,6 @@ pub(crate) struct Node {
     pub(crate) client: Client,
 }
 
-/// The credentials of all clients in this process, for clusters with authentication.
-static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
-
-/// Sets the credentials of all clients that are created from now on. Does nothing for `None`, or if
-/// they are already set.
-pub(crate) fn set_credentials(user: Option<Credentials>) {
-    if let Some(user) = user {
-        CREDENTIALS.get_or_init(|| user);
-    }
-}
-
-/// The credentials from [`set_credentials`], if any.
-pub(super) fn credentials() -> Option<Credentials> {
-    CREDENTIALS.get().cloned()
-}
-
 /// The configuration of a client for these endpoints.
 pub(crate) fn client_config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Config {
     Config {
@@ -107,7 +91,7 @@ fn client_with_timeout(timeout: Duration, endpoint: &str) -> anyhow::Result<Clie
     let mut config = client_config([&endpoint.to_owned()]);
     config.request_timeout = timeout;
     config.dial_timeout = timeout.min(LONG_TIMEOUT);
-    Ok(Client::new(config)?)
+    connect(config)
 }
 
 impl Node {

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::cluster::{Endpoint, client_config};
+use crate::cluster::{Endpoint, client_config, connect};
 pub(crate) use recorder::{OPERATIONS_DURING_FAULT_MIN, OutcomeCounts, Recorder, is_key_operation};
 pub(crate) use role::{CHECKER_ADDRESS, WorkloadRole};
 pub(crate) use undo::put_and_undo;
@@ -297,7 +297,7 @@ pub(crate) fn workload_client(endpoints: &[Endpoint]) -> anyhow::Result<Client> 
     let mut config = client_config(endpoints.iter().map(|endpoint| &endpoint.url));
     config.request_timeout = REQUEST_TIMEOUT;
     config.dial_timeout = REQUEST_TIMEOUT / 4;
-    Ok(Client::new(config)?)
+    connect(config)
 }
 
 /// Keeps a steady pace, without catching up after delays.
@@ -379,7 +379,7 @@ pub(crate) async fn read_restored_keys(
     config.request_timeout = FINAL_READ_TIMEOUT;
 
     let start_ns = recorder.now_ns();
-    let mut outcome = execute::execute(&Client::new(config)?, &request).await;
+    let mut outcome = execute::execute(&connect(config)?, &request).await;
     match &mut outcome {
         // Leases that expire after the restore create new revisions, whose numbers the history
         // already has for lost writes. Record `revision` instead of the one in the response header.

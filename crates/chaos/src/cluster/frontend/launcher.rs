@@ -7,7 +7,7 @@ use kv_process::ports;
 
 use super::server::{Server, ServerRuntime, WebApp};
 use crate::cluster::container::Container;
-use crate::cluster::node::credentials;
+use crate::cluster::login::credentials;
 
 // The ports on which the balancer listens inside its container.
 const CLIENT_PORT: u16 = 2379;
