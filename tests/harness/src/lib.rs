@@ -9,7 +9,10 @@
 //!
 //! No process outlives its test, and a failing test prints the logs of all processes.
 //!
-//! ```ignore
+//! ```no_run
+//! use quorate_harness::{Execute, Launcher, client_command, eventually, put};
+//!
+//! # async fn example() {
 //! let cluster = Launcher::new(3).start().await;
 //! put(&cluster.client(), "greeting", "hello").await.unwrap();
 //! // `run` does not check the exit code.
@@ -19,6 +22,7 @@
 //!     log.contains("ready for clients").then_some(()).ok_or(log)
 //! })
 //! .await;
+//! # }
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
