@@ -162,6 +162,9 @@ pub async fn run(
 ) -> Result<(), RunError> {
     make_new_files_private();
     let settings = args.into_settings()?;
+    runtime::thread_limit::check_thread_limit()
+        .map_err(|error| RunError::Failed(error.to_string()))?;
+
     let env = settings.env();
     let data_dir = settings.data_dir.clone();
     let wal_dir = settings.wal_dir.clone();

@@ -10,6 +10,7 @@ pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod resources;
 pub(crate) mod shared;
+pub(crate) mod thread_limit;
 pub(crate) mod timer;
 pub(crate) mod urls;
 pub(crate) mod wall_clock;

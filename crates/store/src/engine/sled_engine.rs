@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
-    guard::{FailureGuard, catch_panic, report_io_error},
+    guard::{FailureGuard, SledPanic, catch_panic, report_io_error},
     is_empty_range,
     sled_waker::SledWaker,
 };
@@ -113,7 +113,7 @@ impl SledEngine {
                 .cache_capacity(options.cache_bytes)
                 .flush_every_ms(Some(options.flush_every_ms));
             let opened = catch_panic(|| config.open())
-                .unwrap_or_else(|panic| Err(EngineError::Corrupt(panic.to_string())));
+                .unwrap_or_else(|panic| Err(classify_open_panic(&panic, thread::Builder::new())));
             match opened {
                 Err(EngineError::Locked(_)) if Instant::now() < deadline => {
                     thread::sleep(CLOSE_POLL_INTERVAL)
@@ -226,6 +226,15 @@ impl SledEngine {
         }
         *synced = existing;
         Ok(())
+    }
+}
+
+/// The error for a panic of sled while it opens. sled also panics if it cannot start its thread,
+/// which must not pass for damage. Starting `probe` tells the two causes apart.
+fn classify_open_panic(panic: &SledPanic, probe: thread::Builder) -> EngineError {
+    match probe.spawn(|| ()) {
+        Ok(_) => EngineError::Corrupt(panic.to_string()),
+        Err(error) => EngineError::Io(format!("cannot start a thread: {error}")),
     }
 }
 
@@ -413,5 +422,21 @@ impl Drop for SledEngine {
             // The next open removes the remaining files.
             incidents::warn(&self.dir, format!("cannot remove an old index: {error}"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_while_opening_is_damage_only_if_threads_can_start() {
+        let panic = catch_panic::<()>(|| panic!("sled gives up")).unwrap_err();
+        let error = classify_open_panic(&panic, thread::Builder::new());
+        assert!(matches!(error, EngineError::Corrupt(_)), "{error}");
+
+        let impossible_thread = thread::Builder::new().stack_size(usize::MAX / 4);
+        let error = classify_open_panic(&panic, impossible_thread);
+        assert!(matches!(error, EngineError::Io(_)), "{error}");
     }
 }
