@@ -1,14 +1,17 @@
 //! Health, readiness, version, metrics, and the responses without a quorum.
 
-use kv_proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, StatusRequest};
+use kv_proto::etcdserverpb::{
+    MemberListRequest, PutRequest, RangeRequest, StatusRequest, lease_client::LeaseClient,
+};
 use serde_json::json;
-use tonic::Code;
+use tokio::time::timeout;
+use tonic::{Code, Request};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
 use crate::api_server::harness::TestServer;
-use crate::common::wait_until;
+use crate::common::{TEST_TIMEOUT, wait_until};
 
 #[tokio::test]
 async fn healthy_node_passes_probes_and_reports_its_version() {
@@ -186,6 +189,8 @@ async fn metrics_count_requests() {
             .unwrap()
     };
 
+    // As in etcd, the first election counts. All nodes of this process share the counter.
+    assert!(metric("etcd_server_leader_changes_seen_total") >= 1.0);
     assert!(metric("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
     assert!(metric("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}") >= 1.0);
     if cfg!(target_os = "linux") {
@@ -215,6 +220,75 @@ async fn metrics_count_requests() {
             1,
             "{name} appears twice"
         );
+    }
+    server.stop().await;
+}
+
+/// The value of a series of the node's metrics.
+async fn read_series(server: &TestServer, series: &str) -> u64 {
+    let page = server.get("/metrics").await;
+    let mut lines = page.text().lines();
+    let value = lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    value.expect(series).parse().unwrap()
+}
+
+fn with_metadata<T>(message: T, metadata: &[(&'static str, &str)]) -> Request<T> {
+    let mut request = Request::new(message);
+    for (name, value) in metadata {
+        request.metadata_mut().insert(*name, value.parse().unwrap());
+    }
+    request
+}
+
+#[tokio::test]
+async fn a_write_counts_as_one_failed_proposal_unless_its_client_resends_it() {
+    const FAILED_PROPOSALS: &str = "etcd_server_proposals_failed_total";
+    let server = TestServer::start_without_quorum().await;
+    let put = PutRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
+
+    // The first writes can still reach the log, and time out there.
+    let mut failed_puts = 0;
+    let until_refused = async {
+        loop {
+            let error = server.kv().put(put.clone()).await.unwrap_err();
+            failed_puts += 1;
+            if error.metadata().get("quorate-error").unwrap() == "no_leader" {
+                break;
+            }
+        }
+    };
+    timeout(TEST_TIMEOUT, until_refused).await.unwrap();
+    assert_eq!(read_series(&server, FAILED_PROPOSALS).await, failed_puts);
+
+    // This header identifies etcd's Go client, which is told to send the write again.
+    let go_put = with_metadata(put, &[("client-api-version", "3.5")]);
+    let refusal = server.kv().put(go_put).await.unwrap_err();
+    assert_eq!(refusal.message(), "there is no connection available");
+    assert_eq!(read_series(&server, FAILED_PROPOSALS).await, failed_puts);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn refused_streams_are_counted_with_their_code() {
+    let server = TestServer::start_without_quorum().await;
+    let require_leader = [("hasleader", "true")];
+
+    let watch = with_metadata(tokio_stream::pending(), &require_leader);
+    server.watch().watch(watch).await.unwrap_err();
+    let renewals = with_metadata(tokio_stream::pending(), &require_leader);
+    let mut leases = LeaseClient::new(server.channel());
+    leases.lease_keep_alive(renewals).await.unwrap_err();
+
+    for (method, service) in [("Watch", "Watch"), ("LeaseKeepAlive", "Lease")] {
+        let names = format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.{service}""#);
+        let labels = format!(r#"{names},grpc_type="bidi_stream""#);
+        let started = format!("grpc_server_started_total{{{labels}}}");
+        let refused = format!(r#"grpc_server_handled_total{{grpc_code="Unavailable",{labels}}}"#);
+        assert_eq!(read_series(&server, &started).await, 1, "{method}");
+        assert_eq!(read_series(&server, &refused).await, 1, "{method}");
     }
     server.stop().await;
 }

@@ -286,8 +286,11 @@ impl Lease for LeaseService {
         let session = self.api.session(&request);
         // Whether the client uses etcd's `WithRequireLeader`.
         let needs_leader = needs_leader(request.metadata());
-        if needs_leader {
-            self.api.require_leader().await?;
+        if needs_leader && let Err(error) = self.api.require_leader().await {
+            return Err(self
+                .api
+                .metrics()
+                .count_refusal(Method::LeaseKeepAlive, error));
         }
 
         let responses = request

@@ -71,6 +71,12 @@ impl GrpcMetrics {
         }
     }
 
+    /// Counts a call as started, and as ended with `code`.
+    pub(super) fn count_refusal(&self, method: Method, code: Code) {
+        let counters = self.counters_for(method);
+        counters.end(code, counters.start());
+    }
+
     fn counters_for(&self, method: Method) -> &MethodCounters {
         &self.counters[method as usize]
     }

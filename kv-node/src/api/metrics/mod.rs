@@ -14,6 +14,7 @@ use std::{
 use kv_proto::Method;
 use metrics::{Counter, Gauge, counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use tonic::Status;
 
 mod alarms;
 mod gauges;
@@ -22,7 +23,7 @@ mod process;
 mod quotas;
 mod watch;
 
-use super::admin::version::EtcdProfile;
+use super::{admin::version::EtcdProfile, errors::ApiError};
 use crate::{node::Node, telemetry::metrics as process_metrics};
 use alarms::AlarmGauges;
 use gauges::NodeGauges;
@@ -40,8 +41,8 @@ pub(super) struct Metrics {
     /// Responses of the REST API by status class, from 2xx to 5xx.
     rest_responses: [Counter; 4],
     gauges: NodeGauges,
-    /// Proposals that failed or whose outcome is unknown.
-    pub(super) proposals_failed: Counter,
+    /// Writes that failed or whose outcome is unknown.
+    proposals_failed: Counter,
     /// Requests that wait until there is memory for their responses.
     pub(super) waiting_for_memory: Gauge,
     /// Responses of `/health` that report a healthy node.
@@ -98,6 +99,21 @@ impl Metrics {
         self.methods.start(method)
     }
 
+    /// Counts a call that is refused before it runs or its stream opens. Returns its status.
+    pub(super) fn count_refusal(&self, method: Method, error: ApiError) -> Status {
+        let status = Status::from(error);
+        self.methods.count_refusal(method, status.code());
+        status
+    }
+
+    /// Begins a write, which counts as at most one failed proposal, however often it is proposed.
+    pub(super) fn start_proposal(&self) -> ProposalGuard<'_> {
+        ProposalGuard {
+            failures: &self.proposals_failed,
+            has_failed: true,
+        }
+    }
+
     /// Counts a response of the REST API.
     pub(super) fn count_rest_response(&self, status: http::StatusCode) {
         // The counters begin with the class 2xx. A 1xx status is counted there too.
@@ -128,6 +144,28 @@ pub(super) struct InFlightGuard<'a>(&'a Gauge);
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.decrement(1);
+    }
+}
+
+/// Counts a failed write when it is dropped. As in etcd, that includes one whose client gives up.
+pub(super) struct ProposalGuard<'a> {
+    failures: &'a Counter,
+    has_failed: bool,
+}
+
+impl ProposalGuard<'_> {
+    /// Ends the write. A rejection by the state machine is no failed proposal. Neither is
+    /// [`ApiError::NoConnection`], after which the client sends the same write many more times.
+    pub(super) fn end(mut self, error: Option<&ApiError>) {
+        self.has_failed = matches!(error, Some(ApiError::Propose(_)));
+    }
+}
+
+impl Drop for ProposalGuard<'_> {
+    fn drop(&mut self) {
+        if self.has_failed {
+            self.failures.increment(1);
+        }
     }
 }
 

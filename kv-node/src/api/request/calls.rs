@@ -477,12 +477,11 @@ impl Api {
         // In the log, a command that needs a damaged value would block all later entries.
         self.0.node.reject_if_value_damaged(command)?;
 
-        let result = self
+        let outcome = self
             .0
             .node
             .propose_with_origin(command, self.deadline())
-            .await;
-        let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
+            .await?;
         drop(slots);
 
         // The state machine returns this error both for a full store and for a prefix quota.
@@ -507,7 +506,6 @@ impl Api {
             return Ok(slots);
         }
 
-        self.0.metrics.proposals_failed.increment(1);
         // Writes also pile up during an outage. `NoLeader` makes the session wait for a leader and
         // retry, as etcd's clients expect.
         if self.0.node.leader().is_none() {

@@ -78,9 +78,10 @@ pub(in crate::api) async fn authorize_call(
         (session.authorize_action(action, access).await, request)
     };
 
-    match authorization {
-        Ok(()) => next.run(request).await,
-        Err(error) => Status::from(error).into_http(),
+    match (authorization, method) {
+        (Ok(()), _) => next.run(request).await,
+        (Err(error), Some(method)) => api.metrics().count_refusal(method, error).into_http(),
+        (Err(error), None) => Status::from(error).into_http(),
     }
 }
 

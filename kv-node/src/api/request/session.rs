@@ -714,8 +714,12 @@ impl Session {
         } else if self.lacks_required_leader() {
             Err(ProposeError::NoLeader.into())
         } else {
-            self.retry_while_leaderless(|| self.api.propose_with_origin(self.source, &command))
-                .await
+            let proposal = self.metrics().start_proposal();
+            let result = self
+                .retry_while_leaderless(|| self.api.propose_with_origin(self.source, &command))
+                .await;
+            proposal.end(result.as_ref().err());
+            result
         };
 
         pending.end(result.as_ref());

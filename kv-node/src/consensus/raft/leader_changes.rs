@@ -64,10 +64,8 @@ pub(crate) async fn count_leader_changes(raft: Raft) {
     loop {
         let leader = watcher.borrow_and_update().current_leader;
         if leader.is_some() && leader != last_leader {
-            // The first leader after this node starts does not count as a change.
-            if last_leader.is_some() {
-                changes.increment(1);
-            }
+            // As in etcd, the first leader after this node starts counts too.
+            changes.increment(1);
             tracing::info!(
                 leader = leader.map(|id| format!("{id:x}")),
                 "leader changed"

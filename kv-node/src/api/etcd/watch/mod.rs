@@ -22,9 +22,12 @@ use futures::{
     future::BoxFuture,
     stream::{BoxStream, Empty},
 };
-use kv_proto::etcdserverpb::{
-    WatchRequest, WatchResponse,
-    watch_server::{self, WatchServer},
+use kv_proto::{
+    Method,
+    etcdserverpb::{
+        WatchRequest, WatchResponse,
+        watch_server::{self, WatchServer},
+    },
 };
 use parking_lot::Mutex;
 use tonic::{
@@ -146,7 +149,9 @@ impl watch_server::Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let needs_leader = needs_leader(request.metadata());
         let session = self.api.session(&request);
-        let batches = serve_stream(session, request.into_inner(), needs_leader).await?;
+        let batches = serve_stream(session, request.into_inner(), needs_leader)
+            .await
+            .map_err(|error| self.api.metrics().count_refusal(Method::Watch, error))?;
 
         // Makes new writes yield while events are sent to watches that lag behind.
         let priority = self.api.node().hub().priority().clone();
