@@ -117,6 +117,21 @@ async fn put(client: &mut KvClient<Channel>, key: &str) -> Result<(), Status> {
     client.put(request).await.map(drop)
 }
 
+/// The error with which a node ends a connection. In TLS 1.3, a server checks the client's
+/// certificate after the client has completed the handshake, so the alert arrives with a read.
+async fn read_rejection(url: &str, files: ClientFiles) -> String {
+    let connector = Connector {
+        tls: Some(ClientTls::load(files).unwrap()),
+        alpn: Alpn::Http2,
+        server_name: None,
+    };
+    let mut stream = connector.connect(&url.parse().unwrap()).await.unwrap();
+
+    let read = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap();
+    read.expect_err("the node rejects the certificate")
+        .to_string()
+}
+
 async fn count_keys(client: &mut KvClient<Channel>, key: &str) -> usize {
     let request = RangeRequest {
         key: key.as_bytes().to_vec().into(),
@@ -187,7 +202,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         assert_eq!(count_keys(&mut client, &format!("key{index}")).await, 1);
     }
 
-    // A client is rejected if its certificate is missing, has expired, or is from another CA.
+    // Both ports reject a certificate that is missing, has expired, or is from another CA.
     let expired = ca.issue(
         "expired",
         CertificateSpec {
@@ -196,14 +211,19 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         },
     );
     let untrusted = untrusted_ca.issue("stranger", CertificateSpec::default());
-    for identity in [None, Some(&expired), Some(&untrusted)] {
-        let rejected = put(
-            &mut kv_client(&urls[0], client_files(ca.cert(), identity)),
-            "refused",
-        )
-        .await
-        .unwrap_err();
-        assert_ne!(rejected.code(), Code::Ok, "{rejected:?}");
+    let peer_url = format!("https://localhost:{}", port_of(&peers[0]));
+    for (identity, reason) in [
+        (None, "requires a client certificate"),
+        (Some(&expired), "our certificate has expired"),
+        (Some(&untrusted), "does not trust the CA"),
+    ] {
+        for url in [&urls[0], &peer_url] {
+            let rejection = read_rejection(url, client_files(ca.cert(), identity)).await;
+            assert!(rejection.contains(reason), "{url}: {rejection}");
+        }
+
+        let mut client = kv_client(&urls[0], client_files(ca.cert(), identity));
+        put(&mut client, "refused").await.unwrap_err();
     }
 
     // A client that trusts another CA rejects the node's certificate.
@@ -223,9 +243,8 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     );
 
     // A node with the wrong certificate cannot join.
-    let peer_port = port_of(&peers[0]);
     let join = Bootstrap::Dynamic {
-        join: vec![format!("https://localhost:{peer_port}")],
+        join: vec![peer_url],
         // Without `--bootstrap-expect`, the node only joins an existing cluster.
         expect: None,
     };
