@@ -123,8 +123,8 @@ def leaders_lose_their_link_or_pause(drill: Drill) -> None:
     cluster.repair()
     cluster.wait_until_ready()
 
-    # The alert fires above four changes of the leader.
-    while first_leader.metric("etcd_server_leader_changes_seen_total") <= 4:
+    # The alert fires above four changes of the leader. The metric also counts the first election.
+    while first_leader.metric("etcd_server_leader_changes_seen_total") <= 5:
         _pause_leader(drill, cluster)
 
     drill.wait_for_output("quorate status", "UP")
