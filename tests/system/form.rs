@@ -135,6 +135,13 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
         .await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Ada Lovelace");
 
+    // An edited name is not sent automatically, unless the edit is taken back.
+    type_name(&browser, "x").await;
+    browser.wait_for_text("You have edited the name").await;
+    let backspace = "\u{e003}";
+    type_name(&browser, backspace).await;
+    browser.wait_for_text("it finishes the registration").await;
+
     system.cluster.nodes[follower].start_or_restart();
     wait_for_confirmation(&browser, "Ada Lovelace").await;
 
@@ -269,4 +276,23 @@ async fn taken_name_stays_editable_and_a_lost_connection_is_shown() {
     browser.go(&system.site()).await;
     drop(system);
     browser.wait_for_text("this page may be out of date").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_reads_its_list_again_after_it_was_disconnected() {
+    if !quorate_browser::is_installed() {
+        return;
+    }
+
+    let (mut system, browser) = open_form().await;
+    browser.fill("Your name", &[("name", "Ada")]).await;
+    wait_for_confirmation(&browser, "Ada").await;
+    // The revision stays, so no event can correct the list. A restore can have the same effect.
+    browser
+        .run("document.querySelector('tbody tr').remove()")
+        .await;
+
+    system.balancer.kill();
+    system.balancer.start_or_restart();
+    browser.wait_for_element("//td[.='Ada']").await;
 }
