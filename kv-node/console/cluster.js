@@ -6,6 +6,7 @@ import { ago, bytes, clockTime, command, grouped, h, keep, number, put, s, say, 
 import { charts } from "./charts.js";
 import { undo } from "./lesson.js";
 import { HEALTH, picture, word } from "./picture.js";
+import { adviceWithConnection, userForRemedies } from "./shell.js";
 import { visible } from "./text.js";
 import * as trace from "./trace.js";
 import { describeLeases, holderEntry, quotaEntry, sizeEntry } from "./usage.js";
@@ -69,7 +70,7 @@ export function open(root, app) {
       say(parts.archive, aboutArchive(report.archive));
       say(parts.standby, aboutStandby(report.standby));
       for (const line of [parts.learners, parts.archive, parts.standby]) line.hidden = !line.textContent;
-      problems(parts.problems, (report.detailed_problems ?? report.problems).map((problem) => inDemo(problem, app, report)));
+      problems(parts.problems, (report.detailed_problems ?? report.problems).map((problem) => inDemo(problem, app, report)), userForRemedies(report));
       parts.alarms.hidden = !report.alarms.length;
       picture(parts.picture, app, report);
       parts.caption.hidden = report.leader === null;
@@ -142,21 +143,21 @@ function inDemo(problem, app, report) {
   return { ...problem, fix, command: null };
 }
 
-function problems(list, found) {
+function problems(list, found, user) {
   const create = (problem) =>
     h(
       "li",
       { class: problem.severity },
       h("p", {}, h("strong", {}, problem.text), " ", h("span", { class: "code" }, problem.code ?? "")),
       h("p", { class: "evidence" }),
-      h("p", {}, `${problem.fix} `, problem.command && command(problem.command)),
+      h("p", {}, `${adviceWithConnection(problem.fix, user)} `, problem.command && command(problem.command)),
     );
   // The numbers in a text change: the element is kept, so that its command can still be copied.
-  const key = ({ text, fix, command }) => `${text.replace(/[\d.]+ (%|(s|min|h|days|entries|MiB|revisions)\b)/g, "")} ${fix} ${Boolean(command)}`;
+  const key = ({ text, fix, command }) => `${text.replace(/[\d.]+ (%|(s|min|h|days|entries|MiB|revisions)\b)/g, "")} ${fix} ${Boolean(command)} ${user}`;
   keep(list, found, key, create, (element, problem) => {
     say(element.querySelector("strong"), grouped(problem.text));
     say(element.querySelector(".evidence"), grouped((problem.evidence ?? []).join("\n")));
-    if (problem.command) setCommand(element.querySelector(".command"), problem.command);
+    if (problem.command) setCommand(element.querySelector(".command"), problem.command, user);
   });
 }
 

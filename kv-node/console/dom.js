@@ -159,9 +159,9 @@ export function command(line) {
 }
 
 /** Changes a command, but not while somebody is selecting it. */
-export function setCommand(element, line) {
+export function setCommand(element, line, user) {
   const selection = getSelection();
-  if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, withConnection(line));
+  if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, withConnection(line, user));
 }
 
 /** A title with text below it, for a page without data. */

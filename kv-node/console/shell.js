@@ -73,12 +73,28 @@ const CLIENT_COMMAND = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|s
 const DEFAULT_ORIGIN = /^http:\/\/(127\.0\.0\.1|localhost|\[::1\]):2379$/;
 
 /**
- * Adds `--endpoints` for the server of this page, and `--user` for the current login, to each
- * client command in a line.
- * @type {(line: string) => string}
+ * Adds `--endpoints` for the server of this page, and `--user`, to each client command in a line.
+ * The user is by default the one who is logged in.
+ * @type {(line: string, user?: string) => string}
  */
-export function withConnection(line) {
-  const endpoints = DEFAULT_ORIGIN.test(location.origin) ? "" : `--endpoints ${shellWord(location.origin)} `;
-  const user = userName() ? `--user=${shellWord(userName())} ` : "";
-  return line.replace(CLIENT_COMMAND, (match, program) => (program ? `${program} ${endpoints}${user}` : match));
+export function withConnection(line, user = userName()) {
+  const endpointsFlag = DEFAULT_ORIGIN.test(location.origin) ? "" : `--endpoints ${shellWord(location.origin)} `;
+  const userFlag = user ? `--user=${shellWord(user)} ` : "";
+  return line.replace(CLIENT_COMMAND, (match, program) => (program ? `${program} ${endpointsFlag}${userFlag}` : match));
 }
+
+/** The commands in a node's advice that are meant for its own cluster, rather than for another. */
+const COMMAND_IN_ADVICE = /(?<=`)quorate (?:member|import) /g;
+
+/**
+ * Like `withConnection`, for the commands that a sentence has in backquotes.
+ * @type {(advice: string, user?: string) => string}
+ */
+export const adviceWithConnection = (advice, user) => advice.replace(COMMAND_IN_ADVICE, (start) => withConnection(start, user));
+
+/**
+ * The user for the commands that remedy a report's problems, which need the root role. Without a
+ * leader, a report hides the busiest prefixes from root too.
+ * @type {(report: object) => string | undefined}
+ */
+export const userForRemedies = (report) => (userName() && report.hides_busiest && report.leader !== null ? "root" : userName());

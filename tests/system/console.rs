@@ -1177,6 +1177,12 @@ async fn console_requires_login_when_auth_is_enabled() {
 
     browser.press("Users").await;
     browser.wait_for_text("Authentication is enabled").await;
+
+    // Only commands that contact the cluster name the user.
+    browser.press("Backups").await;
+    browser.wait_for_text(" --user=root snapshot save ").await;
+    browser.wait_for_text("quorate snapshot restore ").await;
+
     browser.press("Log out").await;
     browser.wait_for_text("This cluster requires a login").await;
     console.stop().await;
