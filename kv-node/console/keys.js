@@ -10,7 +10,7 @@ import { focusOn, oneTabStop } from "./focus.js";
 import { bin, folderHistory, history } from "./history.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
-import { fromBytes, toBytes, visible } from "./text.js";
+import { fromBytes, INVISIBLE, toBytes, visible } from "./text.js";
 import { editable, viewer } from "./value.js";
 
 /** Number of keys and folders that are loaded at a time. */
@@ -309,7 +309,7 @@ export function open(root, app, address) {
     if (own !== visits || !name) return;
 
     // The address may name a key beyond the first page, or only the beginning of keys.
-    if (!key && !isListed(name) && visible(name) === name) {
+    if (!key && !isListed(name) && !name.match(INVISIBLE)) {
       search.value = name;
       await load();
       if (own !== visits) return;

@@ -45,13 +45,19 @@ export function toBytes(text) {
   return Uint8Array.from(text.split(INVALID_BYTE).flatMap(bytesOf));
 }
 
+/** Without a mark, a name that ends with these looks like the name without them. */
+const TRAILING_SPACES = /(?<!\p{Zs})\p{Zs}+$/u;
+
 /**
- * Writes out invisible characters as in `\u000a`, and invalid bytes as in `\xff`.
+ * Writes out invisible characters and trailing spaces as in `\u000a`, and invalid bytes as in
+ * `\xff`.
  * @type {(text: string) => string}
  */
 export function visible(text) {
-  return text.replace(INVISIBLE, (char) => {
-    const digits = char.charCodeAt(0).toString(16).padStart(4, "0");
-    return isUtf8(char) ? `\\u${digits}` : `\\x${digits.slice(2)}`;
-  });
+  return text.replace(INVISIBLE, escapeCharacter).replace(TRAILING_SPACES, (spaces) => Array.from(spaces, escapeCharacter).join(""));
+}
+
+function escapeCharacter(char) {
+  const digits = char.charCodeAt(0).toString(16).padStart(4, "0");
+  return isUtf8(char) ? `\\u${digits}` : `\\x${digits.slice(2)}`;
 }

@@ -101,13 +101,14 @@ async fn commands_change_exactly_their_key() {
     }
 
     let node = TestNode::start("n1", &[]).await;
-    let special_keys: [&[u8]; 9] = [
+    let special_keys: [&[u8]; 10] = [
         b"my quorate notes",
         b"-draft",
         b"--",
         b"caf\xe9",
         b"caf\\xe9",
         b"k",
+        b"k ",
         b"\xef\xbb\xbfk",
         b"k\n",
         b"k\0'",
@@ -141,6 +142,7 @@ async fn commands_change_exactly_their_key() {
 
     let browser = open_for_editing(&node, "keys").await;
     browser.wait_for_element(r"//button[.='\ufeffk']").await;
+    browser.wait_for_element(r"//button[.='k\u0020']").await;
     let mut commands = Vec::new();
     // Collect the put and delete commands that the console shows for each key.
     for row in 1..=keys.len() {
