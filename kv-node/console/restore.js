@@ -159,6 +159,11 @@ export async function undo(app, revision, timeAndAuthorText, conflictChoice = nu
     });
   } catch (error) {
     if (error.name === "changed" && !conflictChoice) {
+      // There is nothing to choose if the later changes have restored all keys, as an earlier undo
+      // does. The preview then says so.
+      const isUndone = await dryRun(`/v1/undo?revision=${revision}&force`).then(changesNothing, () => false);
+      if (isUndone) return undo(app, revision, timeAndAuthorText, "keep_later");
+
       const field = ["later", "Keys that have changed since", { options: CONFLICT_OPTIONS.map(({ parameter, label }) => [parameter, label]) }];
       const answer = await app.ask(`Keys have changed since ${name}`, asSentence(describeError(error)), [field], "Preview");
       return answer !== null && undo(app, revision, timeAndAuthorText, answer.later);

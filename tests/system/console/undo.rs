@@ -134,3 +134,30 @@ async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
     assert_eq!(port.unwrap().kvs[0].value, "81");
     console.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_undo_does_not_offer_to_overwrite() {
+    if !quorate_browser::is_installed() {
+        return;
+    }
+
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
+    let browser = &console.browser;
+    let client = console.client();
+    put(&client, "port", "80").await.unwrap();
+    let revision = put(&client, "port", "81").await.unwrap();
+    let force = false;
+    let undo = kv_client::Rewrite::undo(revision, force);
+    client.rewrite(&undo, None).await.unwrap();
+
+    // The newest revision is the undo, and the one below it has been undone.
+    browser.go("about:blank").await;
+    browser.go(&console.url("keys")).await;
+    click(browser, "//ol[@class='revisions']/li[2]//button[.='Undo']").await;
+    browser.press("Allow changes").await;
+    browser
+        .wait_for_text("The keys already have their previous values.")
+        .await;
+    console.stop().await;
+}
