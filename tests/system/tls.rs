@@ -27,6 +27,23 @@ fn run_script(dir: &Path, script: &str) -> Result<String, String> {
         .into_result()
 }
 
+/// Whether a server accepts the certificate that a curl command presents. Panics if the command
+/// fails for another reason, such as a missing file, a closed port or an untrusted server.
+fn is_certificate_accepted(dir: &Path, curl_command: &str) -> bool {
+    // Depending on when curl notices the rejection, it reports a failure of HTTP/2 or of the
+    // handshake, an empty reply, or a failure to send or to receive.
+    const REJECTION_CODES: [u8; 5] = [16, 35, 52, 55, 56];
+
+    let Err(error) = run_script(dir, curl_command) else {
+        return true;
+    };
+    let is_rejection = REJECTION_CODES
+        .iter()
+        .any(|code| error.contains(&format!("curl: ({code})")));
+    assert!(is_rejection, "{curl_command}: {error}");
+    false
+}
+
 /// Waits until a script succeeds. Panics if one of `processes` ends meanwhile.
 async fn run_until_success(dir: &Path, script: &str, processes: &mut [Process]) -> String {
     eventually(script, || {
@@ -101,7 +118,7 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
         for host in localhost a.example x.b.example; do verify client server -purpose sslserver -verify_hostname $host; done
         verify peer peer -purpose sslserver -verify_ip 10.0.0.7
         verify peer peer -purpose sslclient
-        ! verify peer client";
+        [[ $(verify peer client 2>&1) == *'unable to get local issuer certificate'* ]]";
     run_script(dir, checks).unwrap();
 
     // `quorate certs` prints the command that starts a node with these certificates.
@@ -127,18 +144,16 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
     .unwrap();
 
     // The peer port accepts only the peer certificate.
-    let call_peer_port = |cert: &str| {
-        let url = format!("https://localhost:{peer_port}/quorate/hello");
-        run_script(
-            dir,
-            &format!(
-                "curl -sSf --cacert certs/peer-ca.pem --cert certs/{cert}.pem --key certs/{cert}-key.pem {url}"
-            ),
-        )
-    };
-    call_peer_port("peer").unwrap();
-    for client in ["client", "user-root", "server"] {
-        call_peer_port(client).unwrap_err();
+    for cert in ["peer", "client", "user-root", "server"] {
+        let curl_command = format!(
+            "curl -sSf --cacert certs/peer-ca.pem --cert certs/{cert}.pem --key certs/{cert}-key.pem \
+             https://localhost:{peer_port}/quorate/hello"
+        );
+        assert_eq!(
+            is_certificate_accepted(dir, &curl_command),
+            cert == "peer",
+            "{cert}"
+        );
     }
 
     // The node has logged no warning about its CAs or its peer port, which would name these flags.
@@ -199,12 +214,14 @@ async fn self_signed_certificate_is_accepted_by_all_programs() {
         }
 
         // A client without a certificate is rejected.
-        run_script(
-            dir,
-            &format!("quorate get k --endpoints https://localhost:{client_port} --cacert cert.pem"),
-        )
-        .unwrap_err();
+        let get =
+            format!("quorate get k --endpoints https://localhost:{client_port} --cacert cert.pem");
+        run_script(dir, &get).unwrap_err();
         if server == ServerKind::Node {
+            // The connection can also be reset before the client has read the reason.
+            let names_reason = format!("[[ $({get} 2>&1) == *'requires a client certificate'* ]]");
+            run_until_success(dir, &names_reason, &mut cluster.nodes).await;
+
             assert!(
                 cluster.nodes[0].log().contains("have a CA in common"),
                 "{}",
@@ -254,7 +271,10 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
         --peer-cert-file certs/server.pem --peer-key-file certs/server-key.pem --peer-trusted-ca-file certs/client-ca.pem";
     // Each restriction, with the certificates that the peer port accepts under it.
     let restrictions = [
-        ("", ["user-root", "user-node", "server"].as_slice()),
+        (
+            "",
+            ["client", "user-root", "user-node", "server"].as_slice(),
+        ),
         ("--peer-cert-allowed-cn node", &["user-node"]),
         ("--peer-cert-allowed-hostname a.example", &["server"]),
     ];
@@ -275,11 +295,9 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
             run_until_success(dir, &curl_command(port, "client"), &mut cluster.nodes).await;
 
             let cert_names = ["client", "user-root", "user-node", "server"];
-            let accepted = cert_names
+            let accepted: Vec<&str> = cert_names
                 .into_iter()
-                .filter(|cert_name| run_script(dir, &curl_command(peer_port, cert_name)).is_ok());
-            let accepted: Vec<&str> = accepted
-                .filter(|cert_name| *cert_name != "client")
+                .filter(|name| is_certificate_accepted(dir, &curl_command(peer_port, name)))
                 .collect();
             assert_eq!(accepted, expected, "{server:?} {restriction}");
             if server == ServerKind::Node {
@@ -365,7 +383,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
 
     // The revocation list is still empty, so only the certificate for another host is rejected.
     run_script(dir, &curl_revoked).unwrap();
-    run_script(dir, &curl_wrong_host).unwrap_err();
+    assert!(!is_certificate_accepted(dir, &curl_wrong_host));
     balancer
         .wait_until_logged("none of the allowed names")
         .await;
@@ -380,7 +398,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
         r#"curl -sS 127.0.0.1:{stats_port}/metrics | grep -F '"certificate-unusable"}} 1'"#
     );
     run_until_success(dir, &check_metric, &mut []).await;
-    run_script(dir, &curl_revoked).unwrap_err();
+    assert!(!is_certificate_accepted(dir, &curl_revoked));
     run_script(dir, &curl_valid).unwrap();
 }
 
