@@ -228,7 +228,9 @@ impl Supervisor {
         let mut is_killed_from_console = false;
         loop {
             tokio::select! {
-                Some(command) = self.commands.recv() => {
+                // After a kill, commands stay queued, so that a start is not lost while the process
+                // is ending.
+                Some(command) = self.commands.recv(), if !is_killed_from_console => {
                     let signal = match command {
                         ConsoleCommand::Kill => Signal::KILL,
                         ConsoleCommand::Pause => Signal::STOP,
@@ -236,8 +238,8 @@ impl Supervisor {
                         ConsoleCommand::Start => continue,
                     };
                     // Fails only if the process has already ended.
-                    let is_delivered = process.signal(signal).is_ok();
-                    is_killed_from_console |= is_delivered && command == ConsoleCommand::Kill;
+                    let _ = process.signal(signal);
+                    is_killed_from_console = command == ConsoleCommand::Kill;
                     self.report(EventKind::Console(command)).await;
                 }
                 status = process.wait() => {
@@ -383,5 +385,49 @@ pub(super) async fn wait_for_status(
 
         let interval = started.elapsed() / PROBE_INTERVAL_DIVISOR;
         tokio::time::sleep(interval.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_directly_after_a_kill_starts_the_child_again() {
+        let (event_sender, mut events) = mpsc::channel(16);
+        let (command_sender, commands) = mpsc::channel(2);
+        let (stop_sender, stop) = watch::channel(StopMode::KeepRunning);
+        let sleep: plan::ExtraCommand = "child=sleep 600".parse().unwrap();
+        let supervisor = Supervisor {
+            index: 0,
+            spec: sleep.into_child_spec(),
+            binary: PathBuf::new(),
+            tls: None,
+            login: None,
+            password_file: None,
+            data: Arc::new(DataDir::ephemeral().unwrap()),
+            events: event_sender,
+            commands,
+            stop,
+            grace_period: Duration::ZERO,
+        };
+        command_sender.send(ConsoleCommand::Kill).await.unwrap();
+        command_sender.send(ConsoleCommand::Start).await.unwrap();
+        // Without a sender, a supervisor that has lost the start ends instead of waiting.
+        drop(command_sender);
+        let task = tokio::spawn(supervisor.run());
+
+        let mut starts = 0;
+        while let Some(event) = events.recv().await {
+            if matches!(event.kind, EventKind::Started { .. }) {
+                starts += 1;
+            }
+            if starts == 2 {
+                stop_sender.send_replace(StopMode::Immediate);
+            }
+        }
+
+        task.await.unwrap();
+        assert_eq!(starts, 2);
     }
 }

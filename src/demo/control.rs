@@ -104,6 +104,17 @@ impl NodeCondition {
     fn is_responsive(self) -> bool {
         !matches!(self, NodeCondition::Down | NodeCondition::Paused)
     }
+
+    /// Whether an action with this command to the process applies to the node. A page that is out
+    /// of date can send others, which would record a killed or paused node as running.
+    fn allows(self, command: Option<ConsoleCommand>) -> bool {
+        use ConsoleCommand::{Continue, Kill, Pause, Start};
+        match self {
+            NodeCondition::Down => matches!(command, Some(Start | Kill)),
+            NodeCondition::Paused => matches!(command, Some(Continue | Pause | Kill)),
+            NodeCondition::Running | NodeCondition::CutOff | NodeCondition::SlowDisk => true,
+        }
+    }
 }
 
 /// The data of an event.
@@ -422,6 +433,10 @@ async fn apply_action(
         let Some(node) = nodes.get_mut(&name) else {
             return (StatusCode::NOT_FOUND, "there is no such node\n").into_response();
         };
+        if !node.condition.allows(command) {
+            let reason = "This node is not running. Start or continue it first.";
+            return (StatusCode::CONFLICT, reason).into_response();
+        }
         if condition != NodeCondition::Running && node.condition != condition {
             control.0.fault_count.fetch_add(1, Ordering::Relaxed);
         }
@@ -592,6 +607,33 @@ mod tests {
                 status,
                 "{action}"
             );
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_stopped_node_is_only_recorded_as_running_once_it_is_resumed() {
+        let control = ControlPort::open(CONSOLE_PORT, NO_WEB_APPS, mpsc::channel(1).0)
+            .await
+            .unwrap();
+        let (commands, _receiver) = mpsc::channel(9);
+        for name in ["n1", "n2"] {
+            control.register_node(name, NodePorts { client: 1, peer: 1 }, commands.clone());
+        }
+
+        for (action, status, condition) in [
+            ("kill", "204", NodeCondition::Down),
+            ("continue", "409", NodeCondition::Down),
+            ("reconnect", "409", NodeCondition::Down),
+            ("slow-disk", "409", NodeCondition::Down),
+            ("start", "204", NodeCondition::Running),
+            ("pause", "204", NodeCondition::Paused),
+            ("start", "409", NodeCondition::Paused),
+            ("continue", "204", NodeCondition::Running),
+        ] {
+            let path = format!("/nodes/n1/{action}");
+            let response = post(&control, &path, CONSOLE_ORIGIN, &control.0.token);
+            assert_eq!(response, status, "{action}");
+            assert_eq!(control.report().nodes[0].state, condition, "{action}");
         }
     }
 }
