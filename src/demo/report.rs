@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_process::{errln, outln};
+use rustix::process::{Resource, getrlimit};
 
 use crate::http_client::get;
 
@@ -21,6 +22,9 @@ const TAIL_BYTES_MAX: u64 = 8 * 1024;
 /// Maximum number of lines that are shown of a dead child's log.
 const TAIL_LINES_MAX: usize = 8;
 
+/// A node reserves 300 open files for itself, so a lower limit leaves few or none for clients.
+const OPEN_FILES_MIN: u64 = 512;
+
 /// Timeout for the response of a node.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,6 +39,19 @@ pub(crate) fn print_starting(children: &[ChildState], data: &DataDir) {
         names.join(", "),
         display_path(&data.path().join("logs"))
     );
+
+    // The servers raise their soft limit to the hard one, and warn only in their logs.
+    if let Some(warning) = open_files_warning(getrlimit(Resource::Nofile).maximum) {
+        errln!("warning: {warning}");
+    }
+}
+
+/// A warning if the limit on open files is too low. `None` stands for no limit.
+fn open_files_warning(limit: Option<u64>) -> Option<String> {
+    let limit = limit.filter(|limit| *limit < OPEN_FILES_MIN)?;
+    Some(format!(
+        "with a limit of {limit} open files, the nodes accept too few clients; raise `ulimit -Hn` to at least {OPEN_FILES_MIN}"
+    ))
 }
 
 /// Prints an event of a child. During startup, the start of a process is not reported, and its
@@ -359,5 +376,13 @@ mod tests {
             ["line 9999"],
             "nothing before the offset"
         );
+    }
+
+    #[test]
+    fn only_a_low_limit_on_open_files_causes_a_warning() {
+        let warning = open_files_warning(Some(256)).unwrap();
+        assert!(warning.contains("256 open files"), "{warning}");
+        assert_eq!(open_files_warning(Some(OPEN_FILES_MIN)), None);
+        assert_eq!(open_files_warning(None), None);
     }
 }
