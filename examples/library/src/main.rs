@@ -72,11 +72,10 @@ enum Command {
     },
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     let Cli { command, args, log } = example_service::parse();
     log.start(&args.host);
-    let outcome = run(command, args).await;
+    let outcome = example_service::block_on(run(command, args));
     // This logs any error, and converts the outcome to an exit code.
     log.finish(outcome)
 }

@@ -23,6 +23,7 @@ mod logging;
 mod password;
 mod problem;
 mod request_id;
+mod runtime;
 mod service;
 
 // An HTTP client.
@@ -40,4 +41,5 @@ pub use password::read_password;
 // An error response: a status and a JSON body.
 pub use problem::Problem;
 pub use request_id::RequestId;
+pub use runtime::block_on;
 pub use service::{Args, Service, retry};

@@ -88,8 +88,7 @@ enum Command {
     Provider(provider::Args),
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     let Cli {
         command,
         args,
@@ -97,7 +96,7 @@ async fn main() -> ExitCode {
         after_setup,
     } = example_service::parse();
     log.start(&args.host);
-    let outcome = run(command, args, after_setup).await;
+    let outcome = example_service::block_on(run(command, args, after_setup));
     // Exports buffered traces, reports the error if there is one, and returns the exit code.
     log.finish(outcome)
 }

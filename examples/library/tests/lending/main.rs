@@ -12,7 +12,7 @@ use std::process::Command;
 
 use kv_client::{Client, Config, Documents};
 use kv_process::child::{Program, Running};
-use quorate_harness::{DEADLINE, eventually, programs};
+use quorate_harness::{DEADLINE, Execute, eventually, programs};
 use serde_json::{Value, json};
 
 mod page;
@@ -507,4 +507,13 @@ async fn the_steps_of_the_readme_work() {
         "{exit_status:?}:\n{}",
         fs::read_to_string(log).unwrap()
     );
+}
+
+#[test]
+fn an_invalid_number_of_threads_is_an_error_and_not_a_panic() {
+    Command::new(env!("CARGO_BIN_EXE_library"))
+        .arg("samples")
+        .env("TOKIO_WORKER_THREADS", "many")
+        .run()
+        .assert_failure(1, "TOKIO_WORKER_THREADS must be a whole number");
 }
