@@ -32,7 +32,7 @@ pub(crate) const MALFORMED_REQUEST: &str =
 
 const SVG: &str = "image/svg+xml";
 /// The name, content type and contents of each static file.
-const STATIC_FILES: [(&str, &str, &str); 13] = [
+const STATIC_FILES: [(&str, &str, &str); 14] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
     (
         "live.js",
@@ -43,6 +43,11 @@ const STATIC_FILES: [(&str, &str, &str); 13] = [
         "order.js",
         "text/javascript",
         include_str!("../assets/order.js"),
+    ),
+    (
+        "times.js",
+        "text/javascript",
+        include_str!("../assets/times.js"),
     ),
     ("icon.svg", SVG, include_str!("../assets/icon.svg")),
     ("hanger.svg", SVG, include_str!("../assets/hanger.svg")),

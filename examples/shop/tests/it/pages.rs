@@ -24,6 +24,9 @@ const FAIL_FIRST_STREAM: &str = "const Source = EventSource;
         window.EventSource = Source;
         return new Source('/events/missing');
     }";
+/// Whether the time of an order is shown in the browser's time zone, and not as the server's UTC.
+const IS_TIME_LOCAL: &str = "const time = document.querySelector('time');
+    return time.textContent.endsWith(new Date(time.dateTime).toTimeString().slice(0, 5))";
 /// Records when a form is sent.
 const RECORD_SUBMISSION_TIME: &str =
     "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
@@ -106,6 +109,7 @@ async fn people_can_buy() {
         1,
         "the order page was reloaded"
     );
+    assert_eq!(visitor.run(IS_TIME_LOCAL).await, true);
 
     check_phone_without_scripts(&shop).await;
 }
