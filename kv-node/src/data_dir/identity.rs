@@ -222,7 +222,7 @@ pub enum DirError {
     HasRestoredBackup(PathBuf),
     /// A file operation failed.
     #[error(
-        "data directory {path} cannot be used: {} (--data-dir)",
+        "cannot use {path} for the node's data: {} (--data-dir)",
         super::directory_error_hint(.source)
     )]
     Io {
@@ -608,6 +608,20 @@ mod tests {
 
         assert!(matches!(DataDir::open(dir.path()), Err(DirError::Etcd(_))));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_file_of_another_user_is_not_called_a_directory() {
+        let error = DirError::Io {
+            path: "d/identity.json".into(),
+            source: io::ErrorKind::PermissionDenied.into(),
+        };
+        let message = error.to_string();
+        assert!(
+            message.starts_with("cannot use d/identity.json"),
+            "{message}"
+        );
+        assert!(message.contains("chown -R"), "{message}");
     }
 
     #[test]

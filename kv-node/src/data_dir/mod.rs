@@ -34,7 +34,7 @@ fn directory_error_hint(error: &std::io::Error) -> &'static str {
     if is_out_of_space(error) {
         "its disk is full"
     } else if error.kind() == std::io::ErrorKind::PermissionDenied {
-        "it must belong to this user, with all its files. If root has used or created it, correct that with `chown -R`"
+        "the directory and all its files must belong to this user. If root has used or created it, correct that with `chown -R`"
     } else {
         "it must be a directory on a writable disk and belong to this user"
     }
