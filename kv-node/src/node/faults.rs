@@ -247,3 +247,35 @@ impl DiskFile for SlowFile {
         self.file.sync_data()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_wal::{Entry, Options, Position};
+
+    use super::*;
+
+    #[test]
+    fn the_log_cache_keeps_to_the_memory_budget() {
+        const BUDGET_BYTES: usize = 64 << 10;
+        let dir = tempfile::tempdir().unwrap();
+        let env = Faults::default().inject_into_env(Env::real(), BUDGET_BYTES as u64);
+        let options = Options {
+            segment_bytes: 16 << 20,
+            ..Options::default()
+        };
+        let (log, _recovery) = (env.log)(dir.path(), options).unwrap();
+
+        // The second append evicts the first entry, which is on disk by then.
+        for (index, payload_bytes) in [(1, BUDGET_BYTES), (2, 1)] {
+            let entry = Entry {
+                position: Position::new(1, index),
+                payload: vec![0; payload_bytes].into(),
+            };
+            let (done, is_done) = std::sync::mpsc::channel();
+            log.append(vec![entry], move |result| done.send(result).unwrap());
+            is_done.recv().unwrap().unwrap();
+        }
+
+        assert_eq!(log.stats().cached_bytes, 1);
+    }
+}
