@@ -23,6 +23,9 @@ const LAG_SHOWN_MS = 1000;
 /** From this lag on, the state is shown as a warning. */
 const LAG_WARNING_MS = 10_000;
 
+/** Without this flag, a restored cluster reuses revisions, and watchers that keep running miss changes. */
+export const BUMP_REVISION = "--bump-revision 1000000000";
+
 /**
  * The card for the archive.
  * @returns {{ element: HTMLElement, update: (archive: object | undefined, nowMs: number) => void }}
@@ -48,7 +51,7 @@ export function archiveCard() {
     table.hidden = restoreCommand.hidden = !timelines.length;
     const clusterTimeline = timelines.find((timeline) => timeline.number === archive.timeline);
     const timelineFlag = clusterTimeline && !clusterTimeline.is_default ? ` --timeline ${clusterTimeline.number}` : "";
-    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${archive.url}${timelineFlag} --data-dir DIR`);
+    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${archive.url}${timelineFlag} --data-dir DIR ${BUMP_REVISION}`);
 
     // Rebuild the table only if its contents have changed.
     const tableJson = JSON.stringify([timelines, archive?.timeline]);

@@ -1181,7 +1181,9 @@ async fn console_requires_login_when_auth_is_enabled() {
     // Only commands that contact the cluster name the user.
     browser.press("Backups").await;
     browser.wait_for_text(" --user=root snapshot save ").await;
-    browser.wait_for_text("quorate snapshot restore ").await;
+    browser
+        .wait_for_text("quorate snapshot restore backup.db --data-dir DIR --bump-revision ")
+        .await;
 
     browser.press("Log out").await;
     browser.wait_for_text("This cluster requires a login").await;

@@ -80,6 +80,7 @@ pub(super) const RESTORE_HELP: &str = "\
 Restore the same file for every member of the new cluster, and start them together. For the first of three:
 
   quorate snapshot restore backup.db --data-dir DIR --name n1 \\
+    --bump-revision 1000000000 \\
     --initial-advertise-peer-urls http://HOST1:2380 \\
     --initial-cluster n1=http://HOST1:2380,n2=http://HOST2:2380,...
   quorate node --data-dir DIR \\

@@ -139,18 +139,23 @@ impl<'a> SalvageReport<'a> {
             lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
         }
 
-        // Clients may have seen writes that a partial backup lacks. These flags skip revisions and
-        // compact the history, so that watchers read everything again.
-        let flags = if self.whole {
+        lines.push(format!("To use it: {}", self.restore_command()));
+        lines
+    }
+
+    /// If clients may have seen writes that the backup lacks, the command skips revisions and
+    /// compacts the history, so that watchers read everything again.
+    fn restore_command(&self) -> String {
+        let has_every_write = self.whole && self.members <= 1 && !self.is_standby;
+        let flags = if has_every_write {
             ""
         } else {
             " --bump-revision 1000000000 --mark-compacted"
         };
-        lines.push(format!(
-            "To use it: quorate snapshot restore {} --data-dir NEW-DIR{flags}",
+        format!(
+            "quorate snapshot restore {} --data-dir NEW-DIR{flags}",
             shell_quote(self.file)
-        ));
-        lines
+        )
     }
 
     fn loss_lines(&self) -> Vec<String> {
@@ -208,6 +213,39 @@ impl fmt::Display for QuotedKey<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restore_command_bumps_the_revision_if_writes_may_be_missing() {
+        for (whole, members, is_standby, is_bumped) in [
+            (true, 1, false, false),
+            (false, 1, false, true),
+            (true, 3, false, true),
+            (true, 1, true, true),
+        ] {
+            let report = SalvageReport {
+                file: Path::new("salvaged.db"),
+                is_standby,
+                whole,
+                revision: 7,
+                keys: 1,
+                source: None,
+                replayed_entries: 0,
+                lost: &[],
+                doubtful: &[],
+                unnamed_keys: false,
+                unknown_revisions: Vec::new(),
+                missing_entries: Vec::new(),
+                problems: &[],
+                members,
+            };
+
+            assert_eq!(
+                report.restore_command().contains("--bump-revision"),
+                is_bumped,
+                "whole: {whole}, members: {members}, standby: {is_standby}"
+            );
+        }
+    }
 
     #[test]
     fn quoted_key_escapes_control_characters_and_invalid_utf8() {
