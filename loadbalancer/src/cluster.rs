@@ -260,8 +260,8 @@ fn update_exclusion(backend: &Backend, choice: &ClusterChoice, is_new_id: bool) 
             served = %format_args!("{:x}", choice.id.unwrap_or(0)),
             has_other_members = choice.has_other_members(backend),
             has_other_history = choice.term_tracker.is_in_other_cluster(backend.addr),
-            "the node belongs to another cluster: sending it no requests. To serve that cluster instead, restart the \
-             balancer with only its nodes as seeds"
+            "the node belongs to another cluster: sending it no requests. If that cluster replaces the served one and \
+             the balancer does not switch to it, restart the balancer with only its nodes as seeds"
         );
     }
     changed
