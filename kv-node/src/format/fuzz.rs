@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use kv_core::{
     Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, Put, Revision, State, Values,
+    internals::LogCommand,
 };
 
 use crate::format::{self, Record, types::Attempt};
@@ -29,18 +30,26 @@ impl Values for MemoryValues {
 
 /// Applies a command twice to a state with two keys, one of which has a lease, and then expires all
 /// leases.
-pub(crate) fn check_apply(command: &Command) {
+pub(crate) fn check_apply(log_command: &LogCommand<'_>) {
+    // Of an amendment, only the command inside reaches the state.
+    if let LogCommand::Amend(amendment) = log_command {
+        if let Some(command) = &amendment.command {
+            check_apply(&LogCommand::Plain(command.clone()));
+        }
+        return;
+    }
+
     let mut state = State::new();
     let mut values = MemoryValues::default();
     let no_lease = 0;
     let lease_id = 7;
     let put = |key: &'static str, lease| {
-        Command::Put(Put {
+        LogCommand::Plain(Command::Put(Put {
             key: key.into(),
             value: key.into(),
             lease,
             ..Put::default()
-        })
+        }))
     };
     let grant = LeaseGrant {
         id: lease_id,
@@ -48,27 +57,32 @@ pub(crate) fn check_apply(command: &Command) {
         now_ms: 1,
     };
 
-    for command in [
-        &Command::LeaseGrant(grant),
+    for log_command in [
+        &LogCommand::Plain(Command::LeaseGrant(grant)),
         &put("a", no_lease),
         &put("b", lease_id),
-        command,
-        command,
+        log_command,
+        log_command,
     ] {
-        apply_and_check_outcome(&mut state, &mut values, command);
+        apply_and_check_outcome(&mut state, &mut values, log_command);
     }
 
-    let expire = LeaseExpire {
+    let expire = Command::LeaseExpire(LeaseExpire {
         ids: state.leases().collect(),
         now_ms: u64::MAX,
-    };
-    apply_and_check_outcome(&mut state, &mut values, &Command::LeaseExpire(expire));
+    });
+    apply_and_check_outcome(&mut state, &mut values, &LogCommand::Plain(expire));
     assert_eq!(state.leases().len(), 0);
 }
 
-fn apply_and_check_outcome(state: &mut State, values: &mut MemoryValues, command: &Command) {
+fn apply_and_check_outcome(
+    state: &mut State,
+    values: &mut MemoryValues,
+    log_command: &LogCommand<'_>,
+) {
     let mut effects = Effects::default();
-    let outcome = state.apply(values, command, &mut effects);
+    let command = log_command.resolve_command(state);
+    let outcome = log_command.apply_resolved(state, values, &command, &mut effects);
     values.0.extend(effects.records);
     let outcome = outcome.expect("every record was kept");
     // `Attempt` is the result of a proposal, in the form that nodes send to each other.
@@ -80,7 +94,7 @@ pub(crate) fn check_proposal(command: &Command) {
     match command.validate(&Limits::default()) {
         Ok(()) => {
             assert_round_trip(command);
-            check_apply(command);
+            check_apply(&LogCommand::Plain(command.clone()));
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }

@@ -3,6 +3,7 @@
 //! A frame is one encoded value with a checksum.
 
 use bytes::Bytes;
+use kv_core::{Command, internals::LogCommand};
 use kv_store::SnapshotHeader;
 use kv_wal::Position;
 use openraft::{
@@ -42,11 +43,7 @@ enum FrameKind {
 
 /// A decoder for each [`FrameKind`], in the same order. It returns whether the frame is valid.
 const DECODERS: [fn(&[u8]) -> bool; 15] = [
-    |frame| {
-        check_zero_copy_frame(frame, format::peer::decode_append, |request| {
-            check_append_request(&request)
-        })
-    },
+    check_append_frame,
     |frame| check_frame(frame, |_: VoteRequest<TypeConfig>| {}),
     |frame| check_frame(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
     |frame| check_frame(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
@@ -55,11 +52,7 @@ const DECODERS: [fn(&[u8]) -> bool; 15] = [
     |frame| check_frame(frame, |_: SnapshotResponse<TypeConfig>| {}),
     // The leader's result for a forwarded proposal.
     |frame| check_frame(frame, |_: Attempt| {}),
-    |frame| {
-        check_zero_copy_frame(frame, format::decode_command_with_origin, |command| {
-            check_apply(&command)
-        })
-    },
+    check_command_frame,
     // The last applied entry, and the membership at that entry.
     |frame| check_frame(frame, |_: RaftPoint| {}),
     |frame| check_frame(frame, |_: Vote| {}),
@@ -182,19 +175,59 @@ fn check_frame<T: Record>(frame: &[u8], check: impl Fn(T)) -> bool {
     }
 }
 
-/// Like [`check_frame`], and checks that `decode_zero_copy`, which decodes without copying, agrees.
-fn check_zero_copy_frame<T: Record>(
-    frame: &[u8],
-    decode_zero_copy: fn(&Bytes) -> Result<T, FormatError>,
-    check: impl Fn(T),
-) -> bool {
-    let reencode = |value: Result<T, FormatError>| format::encode(&value.ok()?).ok();
+/// Like [`check_frame`], and checks that the decoder that avoids copying the entries agrees.
+fn check_append_frame(frame: &[u8]) -> bool {
+    let reencode = |request: Result<AppendEntriesRequest<TypeConfig>, FormatError>| {
+        format::encode(&request.ok()?).ok()
+    };
     let bytes = Bytes::copy_from_slice(frame);
     assert_eq!(
-        reencode(decode_zero_copy(&bytes)),
+        reencode(format::peer::decode_append(&bytes)),
         reencode(format::decode(frame))
     );
-    check_frame(frame, check)
+    check_frame(frame, |request| check_append_request(&request))
+}
+
+/// Decodes a command as the state machine does, encodes it again, and applies it. Returns whether
+/// the frame is valid.
+fn check_command_frame(frame: &[u8]) -> bool {
+    let bytes = Bytes::copy_from_slice(frame);
+    // The derived decoder is the reference for the one that avoids copying values.
+    let reference = format::decode::<Command>(frame).ok();
+    let log_command = match format::decode_command(&bytes) {
+        Ok(log_command) => log_command,
+        Err(error) => {
+            assert!(!error.to_string().is_empty());
+            assert_eq!(reference, None);
+            return false;
+        }
+    };
+
+    let encoded = format::encode_command(&log_command).expect("it is small");
+    let decoded = format::decode_command(&encoded).expect("it was encoded here");
+    assert_eq!(
+        format::encode_command(&decoded).expect("it is small"),
+        encoded
+    );
+
+    match log_command {
+        LogCommand::Plain(_) | LogCommand::Write { .. } | LogCommand::WithQuotas { .. } => {
+            let reference = reference.expect("both decoders know this version");
+            assert_eq!(format::decode(&encoded).ok().as_ref(), Some(&reference));
+            assert_eq!(
+                format::decode_command_with_origin(&bytes).ok(),
+                Some(reference)
+            );
+        }
+        // A `Command` cannot represent these, so it must not be read from their frames.
+        LogCommand::Copy { .. }
+        | LogCommand::CopyLarge { .. }
+        | LogCommand::Amend(_)
+        | LogCommand::RevokeLeases { .. } => assert_eq!(reference, None),
+    }
+
+    check_apply(&log_command);
+    true
 }
 
 /// Checks that the entries of a leader can be written to the log and read back.
@@ -229,8 +262,8 @@ fn check_log_record(payload: &[u8]) -> bool {
 
 fn apply_entry_command(entry: &Entry) {
     if let EntryPayload::Normal(proposal) = &entry.payload
-        && let Ok(command) = proposal.command()
+        && let Ok(log_command) = format::decode_command(&proposal.encoded)
     {
-        check_apply(&command);
+        check_apply(&log_command);
     }
 }
