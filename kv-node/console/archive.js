@@ -16,6 +16,7 @@ import {
   command as copyableCommand,
   span as formatTimeSpan,
 } from "./dom.js";
+import { shellWord } from "./shell.js";
 
 const COLUMNS = ["Timeline", "Restore window", "Revisions", "Full backups", "Size"];
 /** A shorter lag is not mentioned. */
@@ -23,12 +24,29 @@ const LAG_SHOWN_MS = 1000;
 /** From this lag on, the state is shown as a warning. */
 const LAG_WARNING_MS = 10_000;
 
-/** Without this flag, a restored cluster reuses revisions, and watchers that keep running miss changes. */
-export const BUMP_REVISION = "--bump-revision 1000000000";
+/** The suggested `--bump-revision` is a multiple of this. */
+const BUMP_UNIT = 1_000_000_000;
+
+/**
+ * The flags of a suggested restore command.
+ *
+ * Watchers that keep running miss changes if the restored cluster reuses a revision. So that any
+ * backup is safe, the bump alone exceeds every known revision, by at least half a unit.
+ * @param {object} report the response of `/v1/cluster`
+ * @returns {string}
+ */
+export function restoreFlags(report) {
+  const memberRevisions = report.members.map((member) => member.node?.revision ?? 0);
+  const archivedRevisions = (report.archive?.timelines ?? []).flatMap((timeline) => timeline.ranges.map((range) => range.last.revision));
+  const highestRevision = Math.max(0, ...memberRevisions, ...archivedRevisions);
+
+  const bump = (Math.round(highestRevision / BUMP_UNIT) + 1) * BUMP_UNIT;
+  return `--must-exist --data-dir DIR --bump-revision ${bump}`;
+}
 
 /**
  * The card for the archive.
- * @returns {{ element: HTMLElement, update: (archive: object | undefined, nowMs: number) => void }}
+ * @returns {{ element: HTMLElement, update: (report: object, nowMs: number) => void }}
  */
 export function archiveCard() {
   const state = htmlElement("p", {});
@@ -40,7 +58,8 @@ export function archiveCard() {
   const element = htmlElement("section", { class: "card copies" }, htmlElement("h2", {}, "Archive"), state, detail, table, restoreCommand);
   let renderedTableJson = "";
 
-  function update(archive, nowMs) {
+  function update(report, nowMs) {
+    const { archive } = report;
     const [cssClass, text] = stateOfArchive(archive);
     setAttribute(state, "class", cssClass);
     setText(state, text);
@@ -51,7 +70,7 @@ export function archiveCard() {
     table.hidden = restoreCommand.hidden = !timelines.length;
     const clusterTimeline = timelines.find((timeline) => timeline.number === archive.timeline);
     const timelineFlag = clusterTimeline && !clusterTimeline.is_default ? ` --timeline ${clusterTimeline.number}` : "";
-    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${archive.url}${timelineFlag} --data-dir DIR ${BUMP_REVISION}`);
+    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${shellWord(archive.url)}${timelineFlag} ${restoreFlags(report)}`);
 
     // Rebuild the table only if its contents have changed.
     const tableJson = JSON.stringify([timelines, archive?.timeline]);

@@ -1,17 +1,18 @@
 // Shows the archive and the standby. Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
-import { archiveCard, BUMP_REVISION, standbyCard } from "./archive.js";
+import { archiveCard, restoreFlags, standbyCard } from "./archive.js";
 import { clusterTime } from "./clock.js";
-import { bytes, command, h, number, put, say, setBusy } from "./dom.js";
+import { bytes, command, h, number, put, say, setBusy, setCommand } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
 const BYTES_MAX = 1 << 30;
 
 /** Starts the first of three nodes with a restored backup. */
 const START = "quorate node --name n1 --data-dir DIR --listen-client-urls http://A:2379 --advertise-client-urls http://A:2379 --listen-peer-urls http://A:2380 --initial-advertise-peer-urls http://A:2380 --initial-cluster n1=http://A:2380,n2=http://B:2380,n3=http://C:2380";
-const WHY_BUMP = "Skipping revisions makes watchers read everything again, so that they miss no changes. It also discards the history of the keys. For a second restore, use 2000000000.";
+const WHY_BUMP = "Skipping revisions makes watchers read everything again, so that they miss no changes. It also discards the history of the keys. The number is higher than any revision that this cluster has reached.";
 const WITH_TLS = "If the cluster uses TLS, add its TLS flags and use https:// URLs. Otherwise the ports are unprotected, and users cannot log in with certificates.";
+const OTHER_SETTINGS = "A backup contains no settings. Add those of the old nodes, such as --archive and --backup-dir, but not --join.";
 
 export function open(root, app) {
   const state = h("p", { role: "status" });
@@ -19,12 +20,13 @@ export function open(root, app) {
   const button = h("button", { type: "button", onclick: save }, "Save a backup");
   const archive = archiveCard();
   const standby = standbyCard();
+  const restoreCommand = command("");
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Backups"), h("p", { class: "soft" }, "A backup contains all keys, leases and users at one revision. Nodes keep serving while it is taken.")),
     archive.element,
     standby.element,
     h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
-    h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), command(`quorate snapshot restore backup.db --data-dir DIR ${BUMP_REVISION}`), h("p", {}, WHY_BUMP), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS)),
+    h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), restoreCommand, h("p", {}, WHY_BUMP), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS), h("p", {}, OTHER_SETTINGS)),
   );
 
   async function save() {
@@ -60,7 +62,8 @@ export function open(root, app) {
 
   return {
     update({ report }) {
-      archive.update(report.archive, clusterTime());
+      archive.update(report, clusterTime());
+      setCommand(restoreCommand, `quorate snapshot restore backup.db ${restoreFlags(report)}`);
       standby.update(report.standby);
       // Only a leader knows whether there are any.
       archive.element.hidden = standby.element.hidden = report.leader === null;
