@@ -14,7 +14,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(150);
 /// The minimum length at which a pause is reported before it has ended. It is above `PAUSE_MIN`, so
 /// that the console does not flicker on a busy machine.
 const ONGOING_PAUSE_MIN: Duration = Duration::from_millis(300);
-/// How long after its end a pause is not replaced by a shorter one, so that the console has time to
+/// How long a reported pause is not replaced by a shorter one, so that the console has time to
 /// show it.
 const PAUSE_RETENTION: Duration = Duration::from_millis(1500);
 
@@ -51,9 +51,11 @@ pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 #[derive(Default)]
 struct PauseState {
     last_write: Option<Instant>,
-    /// The latest pause that has ended.
+    /// The pause that is reported while none is ongoing.
     last_pause: Option<Pause>,
-    pause_ended_at: Option<Instant>,
+    reported_at: Option<Instant>,
+    /// The longest pause that has ended after `last_pause`, and has not been reported yet.
+    waiting_pause: Option<Pause>,
 }
 
 impl PauseState {
@@ -65,15 +67,20 @@ impl PauseState {
         (elapsed >= min).then_some(elapsed)
     }
 
-    /// Whether a pause of more than this length has just ended.
-    fn follows_longer_pause(&self, now: Instant, length: Duration) -> bool {
-        let is_recent = self
-            .pause_ended_at
-            .is_some_and(|ended| now < ended + PAUSE_RETENTION);
-        is_recent
-            && self
-                .last_pause
-                .is_some_and(|pause| pause.ms > whole_ms(length))
+    /// Reports the waiting pause, unless a longer one is still retained.
+    fn report_waiting_pause(&mut self, now: Instant) {
+        let Some(waiting) = self.waiting_pause else {
+            return;
+        };
+        let is_retained = self
+            .reported_at
+            .is_some_and(|reported_at| now < reported_at + PAUSE_RETENTION);
+        if is_retained && self.last_pause.is_some_and(|pause| pause.ms > waiting.ms) {
+            return;
+        }
+
+        self.last_pause = self.waiting_pause.take();
+        self.reported_at = Some(now);
     }
 }
 
@@ -89,18 +96,20 @@ impl PauseDetector {
     pub(crate) fn record_write(&self, now: Instant) {
         let mut state = self.0.lock();
         if let Some(elapsed) = state.time_without_write(now, PAUSE_MIN)
-            && !state.follows_longer_pause(now, elapsed)
+            && state
+                .waiting_pause
+                .is_none_or(|waiting| waiting.ms <= whole_ms(elapsed))
         {
-            state.pause_ended_at = Some(now);
             let ended_at = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
-            state.last_pause = Some(Pause {
+            state.waiting_pause = Some(Pause {
                 ms: whole_ms(elapsed),
                 ended_at_unix_ms: Some(whole_ms(ended_at)),
             });
         }
 
+        state.report_waiting_pause(now);
         state.last_write = state.last_write.max(Some(now));
     }
 
@@ -300,6 +309,29 @@ mod tests {
             let now = started + Duration::from_millis(at_ms);
             pauses.record_write(now);
             assert_eq!(pauses.latest_pause(now).map(|pause| pause.ms), expected);
+        }
+    }
+
+    #[test]
+    fn a_pause_soon_after_a_longer_one_is_reported_later() {
+        let pauses = PauseDetector::default();
+        let started = Instant::now();
+        let write_and_get_pause_ms = |at_ms| {
+            let now = started + Duration::from_millis(at_ms);
+            pauses.record_write(now);
+            pauses.latest_pause(now).map(|pause| pause.ms)
+        };
+
+        // Pauses of 3,000, 400 and 200 ms follow each other, and then the writes are regular.
+        assert_eq!(write_and_get_pause_ms(0), None);
+        for at_ms in [3_000, 3_400]
+            .into_iter()
+            .chain((3_600..4_500).step_by(100))
+        {
+            assert_eq!(write_and_get_pause_ms(at_ms), Some(3_000), "{at_ms}");
+        }
+        for at_ms in (4_500..7_000).step_by(100) {
+            assert_eq!(write_and_get_pause_ms(at_ms), Some(400), "{at_ms}");
         }
     }
 
