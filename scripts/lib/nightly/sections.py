@@ -186,9 +186,11 @@ def _unfixed_plan_steps(context: SectionContext) -> list[Step]:
     If there are none, it replays a folder without plans, so that the section counts as run.
     """
     folder = ROOT / "tests/sim/regressions/open"
-    if not any(folder.glob("*.json")):
-        folder = context.folder
-    return [Step("replay", [SIMULATION_BINARY, "replay", folder], amount=None)]
+    if any(folder.glob("*.json")):
+        return [Step("replay", [SIMULATION_BINARY, "replay", folder], amount=None)]
+
+    # A step that does not declare its amount fails if it reports no work.
+    return [Step("replay", [SIMULATION_BINARY, "replay", context.folder], amount=0)]
 
 
 def _outage_steps(context: SectionContext) -> list[Step]:

@@ -7,6 +7,7 @@ simulated time.
 import argparse
 import unittest
 from itertools import count
+from unittest import mock
 
 from launcher.processes import temporary_folder
 from launcher.verdict import Verdict
@@ -203,6 +204,16 @@ class Results(unittest.TestCase):
             "has not reported any work",
             self.run_step(["echo", "0 seeds, 0 failed"], amount=None).failures[0],
         )
+
+    def test_having_no_open_plans_is_no_failure(self):
+        folder = self.enterContext(temporary_folder("test"))
+        context = SectionContext("test", 1, folder, plant=None, seconds_left=lambda: 1)
+        section = next(section for section in SECTIONS if section.name == "open-plans")
+        with mock.patch("nightly.sections.ROOT", folder):
+            [step] = section.steps(context)
+
+        result = self.run_step(["echo", "0 plans, 0 failed"], step.amount)
+        self.assertEqual((result.amount, result.failures), (0, []))
 
 
 class Batches(unittest.TestCase):
