@@ -165,7 +165,7 @@ detection_tests! {
     older_disk_goes_on 128 "has forgotten a vote";
     useless_leader_stays 12 "serves no";
     terms_trusted 43 "disagree";
-    starting_node_votes 16 "although a reachable member had all writes";
+    starting_node_votes 72 "although a reachable member had all writes";
     stranger_stops_majority 77 "an intact majority does not serve";
     fork_unreported 29 "does not report the fork";
     replaced_members_serve 0 "a replaced member is not fenced";
