@@ -138,7 +138,9 @@ async fn suggested_restores_skip_every_revision_that_clients_have_seen() {
         for source in ["backup.db", "'file:///a b&c'"] {
             let flags = format!("--must-exist --data-dir DIR --bump-revision {bump}");
             let command = format!("quorate snapshot restore {source} {flags}");
-            browser.wait_for_text(&command).await;
+            // `wait_for_text` cannot search for single quotes.
+            let path = format!("//code[. = \"{command}\"]");
+            browser.wait_for_element(&path).await;
         }
     }
     console.stop().await;
