@@ -127,7 +127,10 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     drill.wait("an upload has failed", lambda: leader.metric("quorate_archive_failures_total") > 0)
     for _ in range(10):
         leader.must_put("key")
-    drill.run_shell('quorate compact --physical "$(quorate get key -w json | jq .header.revision)"')
+
+    # Only the member that receives a physical compaction gives up unarchived revisions.
+    revision = "$(quorate get key -w json | jq .header.revision)"
+    drill.run_shell(f'quorate --endpoints {leader.client_url} compact --physical "{revision}"')
     archive.repair_object_store()
     drill.wait("there is a gap", lambda: leader.metric("quorate_archive_gaps_total") > 0)
 
