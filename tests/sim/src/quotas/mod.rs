@@ -45,6 +45,8 @@ impl Plan {
         self.load.pause_ms_max = 100;
         self.load.compaction_ms_max = 3000;
 
+        // The crashes may hit the leader, even if the plan's own faults spare it.
+        self.keeps_leader = false;
         let mut random = Random::for_purpose(self.seed, "quotas");
         for second in (FIRST_CRASH_S..self.duration_s).step_by(CRASH_INTERVAL_S) {
             self.faults.push(ScheduledFault {
@@ -179,4 +181,20 @@ pub(crate) fn count_rejections(history: &[Record]) -> BTreeMap<String, u64> {
 
 fn is_quota_rejection(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(error) if error.starts_with("quorate: prefix quota exceeded"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::AIMED_EVERY;
+
+    #[test]
+    fn a_plan_with_added_crashes_may_lose_its_leader() {
+        let plan = (0..AIMED_EVERY)
+            .map(|seed| Plan::from_seed(seed, 60))
+            .find(|plan| plan.keeps_leader)
+            .expect("one kind of aimed plan spares the leader");
+
+        assert!(!plan.with_quotas().keeps_leader);
+    }
 }
