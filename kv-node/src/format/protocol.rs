@@ -76,6 +76,7 @@ const FORMAT_CHANGES: &[([u32; 3], Formats)] = &[
     ([0, 1, 2], Formats::new(2, 4)),
     ([0, 1, 3], Formats::new(3, 4)),
     ([0, 1, 5], Formats::new(4, 4)),
+    ([0, 1, 6], Formats::new(5, 4)),
 ];
 
 impl Formats {
