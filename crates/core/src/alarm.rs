@@ -119,24 +119,37 @@ impl Command {
             // stores no key, and a full standby must allow it.
             Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era_start(),
             Command::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
-            _ => false,
+            // They free space, or leave the amount of data as it is.
+            Command::DeleteRange(_)
+            | Command::Compact(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseRenew(_)
+            | Command::LeaseExpire(_) => false,
+            // Operators need them to log in, to disarm the alarm and to fail over.
+            Command::Auth(_) | Command::Alarm(_) | Command::Standby(_) => false,
+            // `bare` has removed it.
+            Command::As { .. } => false,
         }
     }
 
     /// Whether it lets a client change keys, their history, or which leases exist. Expiry is not
     /// included: leases still expire.
     fn changes_data(&self) -> bool {
-        let without_caller = self.bare();
-        matches!(
-            without_caller,
+        match self.bare() {
             Command::Put(_)
-                | Command::DeleteRange(_)
-                | Command::Txn(_)
-                | Command::Compact(_)
-                | Command::LeaseGrant(_)
-                | Command::LeaseRevoke(_)
-                | Command::Standby(_)
-        )
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::Standby(_) => true,
+            // Holders keep their locks, and lose them when they stop renewing.
+            Command::LeaseRenew(_) | Command::LeaseExpire(_) => false,
+            // Operators need them to log in and to disarm the alarm.
+            Command::Auth(_) | Command::Alarm(_) => false,
+            // `bare` has removed it.
+            Command::As { .. } => false,
+        }
     }
 }
 
