@@ -6,7 +6,17 @@ import { toBytes } from "./text.js";
 const ATTEMPTS_MAX = 3;
 /** The requests for which a user can log in without a leader. */
 const DIAGNOSIS_PATH = /^\/v1\/cluster(\/(events|evidence|load|revisions))?$/;
+/** The POST requests that a read-only page may send. All other requests, except GET, need editing to be enabled. */
+const HARMLESS_POSTS = [
+  // etcd's API also reads with POST.
+  /^\/v3\/(kv\/range|watch|lease\/(leases|timetolive)|auth\/(status|(user|role)\/(get|list))|maintenance\/snapshot)$/,
+  // A preview writes nothing.
+  /^\/v1\/(undo|revert)\?.*&dry_run$/,
+  // It writes a new key and deletes it again, so that newcomers can follow a write at once.
+  /^\/v1\/cluster\/trace$/,
+];
 
+let isReadOnly = true;
 let token = null;
 /** Tokens expire after some minutes, so the credentials are kept until the page is closed. */
 let credentials = null;
@@ -16,6 +26,11 @@ let ask = async () => null;
 /** Sets how to ask for a login: `show(message)` resolves to a name and a password, or to null. */
 export function onLogin(show) {
   ask = show;
+}
+
+/** Sets whether `request` refuses to send changes. */
+export function setReadOnly(value) {
+  isReadOnly = value;
 }
 
 /** Whether somebody has logged in. */
@@ -105,6 +120,9 @@ function logIn(isForDiagnosis) {
 
 /** Sends a request, and asks for a login if the cluster needs one. Throws `Refused` for an error response. */
 export async function request(method, path, options) {
+  const isHarmless = method === "GET" || (method === "POST" && HARMLESS_POSTS.some((pattern) => pattern.test(path)));
+  if (isReadOnly && !isHarmless) throw new Refused(400, { message: "The page is read-only: enable editing first." });
+
   for (let attempt = 0; ; attempt++) {
     const used = token;
     try {

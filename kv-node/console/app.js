@@ -1,6 +1,6 @@
 // The frame of the console: pages, the stream of reports, login, and the lock in front of changes.
 
-import { allowLogin, completeLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
+import { allowLogin, completeLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request, setReadOnly } from "./api.js";
 import { RECENT_MS } from "./charts.js";
 import { setClusterTime } from "./clock.js";
 import { h, keep, put, say, sentence, timeOfDay } from "./dom.js";
@@ -175,6 +175,7 @@ const leave = h("button", { class: "quiet", type: "button", onclick: () => (logO
 
 function setLock(isLocked) {
   app.isUnlocked = !isLocked;
+  setReadOnly(isLocked);
   refresh();
 }
 
