@@ -74,12 +74,16 @@ pub(crate) fn client_port(
         .merge(admin::standby::router())
         .with_state(api.clone())
         .merge(admin::cluster::router(api.clone(), overview))
-        // Rejects a write with a precondition or a dry-run option that its route would ignore.
+        .merge(openapi::router())
+        .merge(admin::console::router(is_demo))
+        // Layers guard only the routes that were added before them.
+        .route_layer(axum::middleware::from_fn_with_state(
+            api.clone(),
+            request::guard::authorize_route,
+        ))
         .route_layer(axum::middleware::from_fn(
             web::write_guard::reject_unsupported,
         ))
-        .merge(openapi::router())
-        .merge(admin::console::router(is_demo))
         .method_not_allowed_fallback(web::problem::wrong_method);
 
     let other_grpc_services = etcd::router(&api);

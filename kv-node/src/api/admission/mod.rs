@@ -106,10 +106,11 @@ impl GatePolicy for StartupGatePolicy {
 /// `Answer` is for calls that need not wait, `PassThrough` for those that the client retries after
 /// an error, and `RejectAfter` makes the client try another member.
 fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
-    let requirement = Requirement::for_request(path, headers);
+    // The gate holds back only gRPC calls, which are always POSTs.
+    let requirement = Requirement::for_request(&http::Method::POST, path, headers);
     let policy = HoldPolicy::new(method_of_path(path), headers);
-    let is_answerable = requirement == Requirement::RunningNode
-        || node.is_some_and(|node| requirement.is_met_by(node));
+    let is_answerable =
+        requirement.is_about_this_node() || node.is_some_and(|node| requirement.is_met_by(node));
 
     if is_answerable || !policy.is_grpc || !policy.is_held() {
         GateAction::Answer
@@ -189,7 +190,8 @@ impl StartupAdmission {
             return probes::not_found(request).await;
         }
 
-        let requirement = Requirement::for_request(request.uri().path(), request.headers());
+        let requirement =
+            Requirement::for_request(request.method(), request.uri().path(), request.headers());
         let policy = HoldPolicy::new(method_of_path(request.uri().path()), request.headers());
         let service = if policy.is_held() {
             self.hold_request(policy, requirement).await
@@ -251,9 +253,8 @@ impl StartupAdmission {
         policy: HoldPolicy,
         requirement: Requirement,
     ) -> Option<&ClientPort> {
-        let can_fail_over = policy.is_grpc
-            && policy.is_retried_by_caller()
-            && requirement != Requirement::RunningNode;
+        let can_fail_over =
+            policy.is_grpc && policy.is_retried_by_caller() && !requirement.is_about_this_node();
         let running_timeout = if can_fail_over {
             QUORATE_CLIENT_WAIT
         } else if policy.is_grpc {

@@ -1,4 +1,5 @@
-//! Decides who may call which gRPC method, before the method runs.
+//! Decides who may call which gRPC method or HTTP route, before it runs. Whatever is not listed
+//! here, with a reason, requires the role root.
 //!
 //! Checks that depend on the request are made later: keys when they are read or written, the keys
 //! of a watch when it is created, the keys of a lease when it is renewed or listed, and users and
@@ -6,9 +7,9 @@
 
 use axum::{
     body::Body,
-    extract::{Request, State},
+    extract::{MatchedPath, Request, State},
     middleware::Next,
-    response::Response,
+    response::{IntoResponse, Response},
 };
 use futures::TryFutureExt;
 use kv_core::Request as AccessRequest;
@@ -17,12 +18,16 @@ use tonic::Status;
 
 use super::{calls::Api, session::Session};
 use crate::{
-    api::{errors::ApiError, gateway::body_error_status, web::body::read_to_end},
+    api::{
+        errors::ApiError,
+        gateway::body_error_status,
+        web::{body::read_to_end, browsers::is_probe_path, problem::Problem},
+    },
     consensus::read_index::ReadBarrierError,
 };
 
 /// The prefix of gRPC's health service, which is not one of etcd's.
-const HEALTH_PREFIX: &str = "/grpc.health.v1.Health/";
+pub(in crate::api) const HEALTH_PREFIX: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
 pub(in crate::api) async fn authorize_call(
@@ -109,16 +114,79 @@ async fn authorize_membership_change(session: &Session, action: &str) -> Result<
 
 /// The permission required to call a method; `None` if the method checks it itself, or if every
 /// caller may call it.
-///
-/// All methods that are not listed require the role root.
 fn required_access(path: &str) -> Option<AccessRequest<'static>> {
-    match Service::of_path(path) {
-        Some(Service::Kv | Service::Auth | Service::Watch) => None,
-        Some(Service::Lease | Service::Lock | Service::Election) => Some(AccessRequest::User),
-        None if path.starts_with(HEALTH_PREFIX) => None,
-        _ => match Method::of_path(path) {
-            Some(Method::MemberList | Method::Alarm | Method::Status) => Some(AccessRequest::User),
-            _ => Some(AccessRequest::Admin),
-        },
+    use Method as M;
+
+    let Some(method) = Method::of_path(path) else {
+        // Supervisors have no credentials.
+        return (!path.starts_with(HEALTH_PREFIX)).then_some(AccessRequest::Admin);
+    };
+    match method {
+        // The permission depends on the keys.
+        M::Range | M::RangeStream | M::Put | M::DeleteRange | M::Txn | M::Watch => None,
+        // It checks for root itself, because gRPC calls of its service bypass this layer.
+        M::Compact => None,
+        // The caller has no token yet, or does not know whether it needs one.
+        M::Authenticate | M::AuthStatus => None,
+        // Users may read their own account, and etcd has its own errors for these calls.
+        M::UserGet | M::UserList | M::RoleGet | M::RoleList => None,
+        // The state machine requires root when it applies them.
+        M::AuthEnable | M::AuthDisable => None,
+        M::UserAdd | M::UserDelete | M::UserChangePassword => None,
+        M::UserGrantRole | M::UserRevokeRole => None,
+        M::RoleAdd | M::RoleDelete | M::RoleGrantPermission | M::RoleRevokePermission => None,
+        // Every application needs them, and their keys are checked later.
+        M::LeaseGrant
+        | M::LeaseRevoke
+        | M::LeaseKeepAlive
+        | M::LeaseTimeToLive
+        | M::LeaseLeases
+        | M::Lock
+        | M::Unlock
+        | M::Campaign
+        | M::Proclaim
+        | M::Leader
+        | M::Observe
+        | M::Resign => Some(AccessRequest::User),
+        // Clients use them to choose a member. Changing an alarm requires root when it is applied.
+        M::MemberList | M::Alarm | M::Status => Some(AccessRequest::User),
+        _ => Some(AccessRequest::Admin),
+    }
+}
+
+/// Rejects the request if its HTTP route requires the role root, and the caller lacks it.
+pub(in crate::api) async fn authorize_route(
+    State(api): State<Api>,
+    route: MatchedPath,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !is_exempt_from_root(route.as_str()) {
+        let session = api.session_from_parts(request.headers(), request.extensions());
+        if let Err(error) = session.authorize(AccessRequest::Admin).await {
+            return Problem::from(error).into_response();
+        }
+    }
+    next.run(request).await
+}
+
+/// Whether an HTTP route is open to all callers, or checks their permissions itself.
+fn is_exempt_from_root(route: &str) -> bool {
+    match route {
+        // The permission depends on the keys.
+        "/v1/kv" | "/v1/kv/" | "/v1/kv/{*key}" | "/v1/history" | "/v1/revision" => true,
+        "/v1/undo" | "/v1/revert" | "/v1/import" | "/v1/cluster/trace" => true,
+        // Reports for every user, like the list of members.
+        "/v1/cluster" | "/v1/cluster/events" | "/v1/cluster/evidence" => true,
+        "/v1/cluster/load" | "/v1/cluster/revisions" | "/v1/cluster/autopilot" => true,
+        // Every user may list quotas. Changes check for root.
+        "/v1/quotas" => true,
+        // They check for root themselves, and record their own action in the audit log.
+        "/v1/leases/prune" | "/v1/cluster/usage" | "/v1/cluster/changes" => true,
+        "/v1/cluster/leader/{id}" | "/v1/cluster/priority/{id}/{priority}" => true,
+        // Static files, which are the same on every node.
+        "/" | "/openapi.json" | "/console" | "/console/" | "/console/{name}" => true,
+        // Supervisors and monitoring have no credentials.
+        _ => is_probe_path(route),
     }
 }

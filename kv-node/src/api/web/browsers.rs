@@ -33,7 +33,11 @@ const PROBE_PATHS: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/me
 
 /// Whether a request reveals nothing about the data, so that any client may make it.
 pub(crate) fn is_probe(uri: &Uri) -> bool {
-    let path = uri.path();
+    is_probe_path(uri.path())
+}
+
+/// Like [`is_probe`], for the path of a request.
+pub(in crate::api) fn is_probe_path(path: &str) -> bool {
     PROBE_PATHS.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
 }
 

@@ -57,10 +57,8 @@ fn find_unsupported_option(request: &Request) -> Option<String> {
     }
 
     let path = request.uri().path();
-    let supports_preconditions = path.starts_with("/v1/kv/");
-    let unsupported_preconditions = PRECONDITIONS
-        .into_iter()
-        .filter(|_| !supports_preconditions);
+    let is_single_key = path.starts_with("/v1/kv/");
+    let unsupported_preconditions = PRECONDITIONS.into_iter().filter(|_| !is_single_key);
     if let Some(name) = UNSUPPORTED_HEADERS
         .into_iter()
         .chain(unsupported_preconditions)
@@ -70,10 +68,7 @@ fn find_unsupported_option(request: &Request) -> Option<String> {
     }
 
     // These routes either support a dry run or reject the parameter themselves.
-    if ROUTES_WITH_CHECKED_QUERY
-        .iter()
-        .any(|route| path.starts_with(route))
-    {
+    if is_single_key || ROUTES_WITH_CHECKED_QUERY.contains(&path) {
         return None;
     }
     let query = request.uri().query()?;

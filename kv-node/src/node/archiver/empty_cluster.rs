@@ -29,6 +29,30 @@ const NEEDS_RESTORE: &str = "this cluster is empty, but its archive has data, so
 const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until it can check its archive for lost data: make the \
     archive readable. To begin without it, restart all members with --archive none";
 
+const MISSING_DIRECTORY: &str = "this cluster is empty, and the directory of its archive does not exist, so it begins a new \
+    archive. If a mount has failed, stop all members, mount it, and restore the archive";
+
+/// What an archive shows without its private key.
+#[derive(Default)]
+struct ArchiveContents {
+    /// Whether a timeline goes beyond `State::FIRST_REVISION`, the revision of an empty store.
+    has_keys: bool,
+    lineage_ids: Vec<u64>,
+}
+
+impl ArchiveContents {
+    /// Whether it may hold data that an empty cluster lacks. Users, roles and leases take no
+    /// revision and may be encrypted, so any timeline of another lineage counts.
+    fn has_data_missing_from(&self, node: &Node) -> bool {
+        let own_id = node
+            .cluster_config()
+            .history
+            .as_ref()
+            .map(|lineage| lineage.id);
+        self.has_keys || self.lineage_ids.iter().any(|id| Some(*id) != own_id)
+    }
+}
+
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
     node.inner
@@ -64,7 +88,14 @@ pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
 
 /// Never returns if the archive has data that this cluster has lost.
 async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
-    if !archive_has_data_with_retry(node, archive).await {
+    if let Some(directory) = archive.local_path()
+        && !directory.exists()
+    {
+        tracing::warn!(%archive, "{MISSING_DIRECTORY}");
+    }
+
+    let contents = read_contents_with_retry(node, archive).await;
+    if !contents.has_keys && contents.lineage_ids.is_empty() {
         return;
     }
 
@@ -74,7 +105,7 @@ async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
         .read_index
         .catch_up(node.limits().request_timeout)
         .await;
-    if !is_new_and_empty(node) {
+    if !is_new_and_empty(node) || !contents.has_data_missing_from(node) {
         return;
     }
 
@@ -87,7 +118,7 @@ async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
 }
 
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.
-fn is_new_and_empty(node: &Node) -> bool {
+pub(crate) fn is_new_and_empty(node: &Node) -> bool {
     let cluster_config = node.cluster_config();
     // A lineage identifies one continuous sequence of revisions; a restore or a forced promotion
     // starts a new one, with the earlier ones as its ancestors.
@@ -100,12 +131,11 @@ fn is_new_and_empty(node: &Node) -> bool {
         && !has_ancestors
 }
 
-/// Repeats `archive_has_data` until the archive can be read, and fails the readiness check
-/// meanwhile.
-async fn archive_has_data_with_retry(node: &Node, archive: &Archive) -> bool {
+/// Repeats `read_contents` until the archive can be read, and fails the readiness check meanwhile.
+async fn read_contents_with_retry(node: &Node, archive: &Archive) -> ArchiveContents {
     loop {
-        let error = match archive_has_data(archive).await {
-            Ok(has_data) => return has_data,
+        let error = match read_contents(archive).await {
+            Ok(contents) => return contents,
             Err(error) => error,
         };
 
@@ -117,18 +147,23 @@ async fn archive_has_data_with_retry(node: &Node, archive: &Archive) -> bool {
     }
 }
 
-/// Whether any timeline goes beyond `State::FIRST_REVISION`, the revision of an empty store.
-async fn archive_has_data(archive: &Archive) -> Result<bool, ArchiveError> {
+async fn read_contents(archive: &Archive) -> Result<ArchiveContents, ArchiveError> {
+    let mut contents = ArchiveContents::default();
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;
+        contents
+            .lineage_ids
+            .extend(timeline.lineage().map(|lineage| lineage.id));
+
         let segment_revision = timeline.head.map(|head| head.to.revision);
         let backup_revision = timeline
             .backups
             .last()
             .map(|backup| backup.position.revision);
         if segment_revision.max(backup_revision) > Some(State::FIRST_REVISION) {
-            return Ok(true);
+            contents.has_keys = true;
+            break;
         }
     }
-    Ok(false)
+    Ok(contents)
 }
