@@ -33,6 +33,7 @@ mod following;
 mod forks;
 // The web app's form, in a browser.
 mod form;
+mod guards;
 mod history;
 mod input;
 mod like_etcd;

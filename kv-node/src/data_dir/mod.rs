@@ -7,12 +7,14 @@
 //! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can
 //! also contain `fixtures/` (with `--auto-tls`), `revisions.json` (with auto-compaction),
 //! `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens), `store.reserve`
-//! (when little space is free) and `last-error.json` (after a disk error).
+//! (when little space is free), `last-error.json` (after a disk error) and `bootstrap-expect`
+//! (until the node has a cluster).
 //!
 //! The `allowance` is memory that is exempt from the quota. The `reserve` is disk space that is set
 //! aside, because freeing space takes some.
 
 pub(crate) mod allowance;
+pub(crate) mod bootstrap_file;
 pub(crate) mod identity;
 pub(crate) mod last_error;
 pub(crate) mod last_start;

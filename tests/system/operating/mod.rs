@@ -72,7 +72,12 @@ async fn three_servers_are_set_up_as_the_manual_says() {
 async fn three_servers_are_recovered_with_a_certificate_only_root() {
     run_script(
         "recovery.sh",
-        &["certificates", "restore_drill", "lost_quorum"],
+        &[
+            "certificates",
+            "restore_drill",
+            "lost_quorum",
+            "mistyped_restore",
+        ],
     )
     .await;
 }

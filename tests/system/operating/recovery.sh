@@ -67,6 +67,7 @@ set_up() {
     run_block '' "$page" 'quorate certs'
     run_block '1 2 3' "$page" useradd
     run_block '1 2 3' "$page" 'systemctl enable'
+    run_block 1 "$page" bootstrap-expect
     run_block '' "$page" 'export ETCDCTL_ENDPOINTS'
 
     if [ "$login" = certificates ]; then
@@ -104,8 +105,12 @@ start_recovered() {
 }
 
 restore_servers() {
-    local number command
     run_block '1 2 3' "$manual/backups.md" 'systemctl stop'
+    restore_stopped_servers
+}
+
+restore_stopped_servers() {
+    local number command
     for number in 1 2 3; do
         cp backup.db "127.0.0.$number/home"
         command=$(find_block "$manual/backups.md" '--name n1' | sed "/--name n1/ { s/n1/n$number/; s/0\.1:/0.$number:/; }")
@@ -167,6 +172,21 @@ lost_quorum() {
 restore_backup() {
     quorate snapshot save backup.db
     restore_servers
+}
+
+# A restore with a misspelt flag writes nothing, so the nodes start without data.
+mistyped_restore() {
+    local number
+    quorate snapshot save backup.db
+    run_block '1 2 3' "$manual/backups.md" 'systemctl stop'
+    start '1 2 3'
+    for number in 1 2 3; do
+        until_shows 'restore a backup' quorate status --endpoints "$(url "$number")"
+    done
+
+    stop '1 2 3'
+    on_servers '1 2 3' "$(find_inline_command "$manual/backups.md" 'sudo mv -T')"
+    restore_stopped_servers
 }
 
 salvage_and_restore() {

@@ -14,6 +14,7 @@ for step in "${steps[@]}"; do
         '' | 'sudo apt install '*) ;;
         '# On your machine'*) on_your_machine "$step" ;;
         '# On each server, after step 2'*) on_your_machine "${steps[1]}"; on_each_server "$step" ;;
+        '# On one server'*) on_servers 2 "$step" ;;
         '# On each server'*) on_each_server "$step" ;;
         *) echo "this block does not say where it runs: $step" >&2; exit 1 ;;
     esac

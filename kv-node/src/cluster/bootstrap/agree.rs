@@ -190,6 +190,32 @@ fn next_action_without_ballot(
     }
 }
 
+/// Like [`next_action`], for a node that an operator has told to create the cluster. The other
+/// nodes may be unable to write a ballot, so this one does not leave that to a lower ID.
+pub(crate) fn next_action_as_initiator(
+    local: &BootstrapStatus,
+    peers: &BTreeMap<u64, BootstrapStatus>,
+    founder_count: usize,
+) -> NextAction {
+    let is_undecided = |node: &BootstrapStatus| node.cluster_id.is_none() && node.ballot.is_none();
+    let may_write_ballot = is_undecided(local)
+        && peers.values().all(is_undecided)
+        && peers.len() + 1 >= founder_count
+        && local.floor_allows(local.node_id);
+    if !may_write_ballot {
+        return next_action(local, peers, founder_count);
+    }
+
+    let founders = std::iter::once(local)
+        .chain(peers.values())
+        .take(founder_count);
+    NextAction::WriteBallot(
+        founders
+            .map(|node| (node.node_id, node.member.clone()))
+            .collect(),
+    )
+}
+
 /// Whether a node in the state `local` may agree to `proposed` now. The caller stores the ballot
 /// and the floor before it answers.
 pub(crate) fn may_agree(local: &BootstrapStatus, proposed: &Ballot) -> bool {

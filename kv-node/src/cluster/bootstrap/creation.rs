@@ -20,8 +20,9 @@ use super::{
 };
 use crate::{
     cluster::control::{ControlClient, HelloResponse, LocalNode},
-    data_dir::identity::Predecessor,
+    data_dir::{bootstrap_file::BootstrapFile, identity::Predecessor},
     format::types::{Ballot, Member},
+    runtime::blocking::block_in_place,
 };
 
 /// Pause between two rounds of requests.
@@ -296,8 +297,17 @@ pub(crate) async fn wait_for_srv_urls(
     }
 }
 
-/// Creates a cluster with the discovered nodes, or joins an existing one. `founder_count` is
-/// `--bootstrap-expect`; with `None`, the node only joins.
+/// Whether a node that finds no cluster may create one.
+pub(crate) enum Creation {
+    /// It only joins.
+    Never,
+    /// Once it has found this many nodes, including itself.
+    WithFounders(usize),
+    /// Once an operator has written this file.
+    OnRequest(BootstrapFile),
+}
+
+/// Creates a cluster with the discovered nodes, or joins an existing one.
 ///
 /// # Errors
 /// See [`BootstrapError`].
@@ -305,7 +315,7 @@ pub(crate) async fn create_or_join(
     local: &Arc<Mutex<LocalNode>>,
     client: &ControlClient,
     join_hosts: &[String],
-    founder_count: Option<usize>,
+    creation: Creation,
     callers: &CallerTracker,
     progress: &ProgressSender,
 ) -> Result<StartMode, BootstrapError> {
@@ -320,9 +330,12 @@ pub(crate) async fn create_or_join(
             .iter()
             .map(|(id, (_, hello))| (*id, hello.bootstrap_status().clone()))
             .collect();
-        let action = match founder_count {
-            Some(founder_count) => agree::next_action(&local_status, &peers, founder_count),
-            None => next_action_for_joiner(&peers, join_hosts),
+        let action = match &creation {
+            Creation::Never => next_action_for_joiner(&peers, join_hosts),
+            Creation::WithFounders(count) => agree::next_action(&local_status, &peers, *count),
+            Creation::OnRequest(file) => {
+                next_action_on_request(&local_status, &peers, join_hosts, file)
+            }
         };
 
         match action {
@@ -415,7 +428,7 @@ fn check_single_cluster(responses: &HelloResponses) -> Result<(), BootstrapError
     }
 }
 
-/// Decides the next step of a node without `--bootstrap-expect`, which never creates a cluster.
+/// Decides the next step of a node that never creates a cluster.
 fn next_action_for_joiner(
     peers: &BTreeMap<u64, BootstrapStatus>,
     join_hosts: &[String],
@@ -426,6 +439,36 @@ fn next_action_for_joiner(
             "no member of a cluster answers at {} (--join)",
             join_hosts.join(", ")
         )),
+    }
+}
+
+/// Decides the next step of a node with `--join`, but without `--bootstrap-expect`.
+fn next_action_on_request(
+    local: &BootstrapStatus,
+    peers: &BTreeMap<u64, BootstrapStatus>,
+    join_hosts: &[String],
+    file: &BootstrapFile,
+) -> NextAction {
+    // The file is on one node only. The other founders take part by agreeing to its ballot.
+    if let Some(ballot) = &local.ballot {
+        let mut cluster_ids = peers.values().filter_map(|peer| peer.cluster_id);
+        if cluster_ids.all(|id| id == ballot.cluster_id) {
+            return agree::next_action(local, peers, ballot.founders.len());
+        }
+    }
+
+    let problem = match next_action_for_joiner(peers, join_hosts) {
+        NextAction::Wait(problem) => problem,
+        action => return action,
+    };
+    let path = file.path().display();
+    match block_in_place(|| file.read()) {
+        Ok(Some(founder_count)) => agree::next_action_as_initiator(local, peers, founder_count),
+        Ok(None) => NextAction::Wait(format!(
+            "{problem}, and this node has no data. If the cluster has lost its data, restore a backup. \
+             To create a new, empty cluster, write its number of nodes to {path} on one node"
+        )),
+        Err(error) => NextAction::Wait(format!("cannot use {path}: {error}")),
     }
 }
 

@@ -7,14 +7,20 @@ use kv_backup::Founder;
 use kv_store::Store;
 use kv_wal::Wal;
 
-use super::{Running, error::RunError};
+use super::{Running, error::RunError, root_password};
 use crate::{
     cli::settings::Settings,
     cluster::{
-        bootstrap::{self, Bootstrap, BootstrapError, StartMode, creation},
+        bootstrap::{
+            self, Bootstrap, BootstrapError, StartMode,
+            creation::{self, Creation},
+        },
         control::ControlClient,
     },
-    data_dir::identity::{DataDir, Identity},
+    data_dir::{
+        bootstrap_file::BootstrapFile,
+        identity::{DataDir, Identity},
+    },
     node::{
         Node,
         maintenance::backup::{self, Backup, RestoreError},
@@ -263,13 +269,12 @@ impl Running {
                 existing: true,
                 ..
             } => {
-                let expected_members = None;
                 let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
                 Ok(creation::create_or_join(
                     &self.local_node,
                     client,
                     &peer_urls,
-                    expected_members,
+                    Creation::Never,
                     callers,
                     &self.startup_status,
                 )
@@ -298,18 +303,23 @@ impl Running {
                 )
                 .await?)
             }
-            Bootstrap::Dynamic {
-                join: join_urls,
-                expect: expected_members,
-            } => Ok(creation::create_or_join(
-                &self.local_node,
-                client,
-                join_urls,
-                *expected_members,
-                callers,
-                &self.startup_status,
-            )
-            .await?),
+            Bootstrap::Dynamic { join, expect } => {
+                let creation = match expect {
+                    Some(founder_count) => Creation::WithFounders(*founder_count),
+                    // The new cluster would be open to all clients.
+                    None if root_password::find_variable().is_some() => Creation::Never,
+                    None => Creation::OnRequest(BootstrapFile::in_dir(&self.settings.data_dir)),
+                };
+                Ok(creation::create_or_join(
+                    &self.local_node,
+                    client,
+                    join,
+                    creation,
+                    callers,
+                    &self.startup_status,
+                )
+                .await?)
+            }
             Bootstrap::Srv {
                 domain,
                 suffix,
@@ -317,16 +327,16 @@ impl Running {
             } => {
                 let srv_urls =
                     creation::wait_for_srv_urls(domain, suffix, &self.startup_status).await;
-                let expected_members = if *existing {
-                    None
+                let creation = if *existing {
+                    Creation::Never
                 } else {
-                    Some(srv_urls.len())
+                    Creation::WithFounders(srv_urls.len())
                 };
                 Ok(creation::create_or_join(
                     &self.local_node,
                     client,
                     &srv_urls,
-                    expected_members,
+                    creation,
                     callers,
                     &self.startup_status,
                 )

@@ -78,7 +78,10 @@ use crate::{
         raft::term_history::TermHistory,
         reconcile::reconcile,
     },
-    data_dir::{identity::DataDir, last_error::LastError, log_dir, shared, storage::StorageError},
+    data_dir::{
+        bootstrap_file::BootstrapFile, identity::DataDir, last_error::LastError, log_dir, shared,
+        storage::StorageError,
+    },
     format::{
         protocol::Feature,
         types::{Member, RaftPoint},
@@ -469,6 +472,7 @@ impl Running {
                     .await?
             }
         };
+        BootstrapFile::in_dir(&self.settings.data_dir).remove();
         if start_mode == StartMode::Join {
             self.local_node
                 .lock()

@@ -15,11 +15,8 @@ pub(super) fn reject_unsupported_variables(bootstrap: &Bootstrap) -> Result<(), 
         // `expect` is the size of a new cluster, from `--bootstrap-expect`.
         Bootstrap::Dynamic { expect, .. } => expect.is_some(),
     };
-    let variable = ROOT_PASSWORD_VARIABLES
-        .into_iter()
-        .find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
 
-    match variable {
+    match find_variable() {
         Some(name) if may_create_cluster => Err(ConfigError::Invalid(
             name,
             "this variable is not supported, so a new cluster would be open to all clients. Start without it, then run \
@@ -28,4 +25,11 @@ pub(super) fn reject_unsupported_variables(bootstrap: &Bootstrap) -> Result<(), 
         )),
         _ => Ok(()),
     }
+}
+
+/// The variable with which the operator expects a root password, if any.
+pub(super) fn find_variable() -> Option<&'static str> {
+    ROOT_PASSWORD_VARIABLES
+        .into_iter()
+        .find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
