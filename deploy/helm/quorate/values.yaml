@@ -133,6 +133,11 @@ disasterRecovery:
     accessModes: [ReadWriteOnce]
     subPath: ""
 
+# Only `helm install` creates or restores a cluster. Afterwards, nodes with empty volumes can only join it.
+bootstrap:
+  # With Argo CD or `helm template`, every rendering counts as an installation: turn this off once the cluster runs.
+  enabled: true
+
 # Starts a new cluster from a backup of Quorate or etcd. All nodes mount the claim.
 startFromSnapshot:
   enabled: false

@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 import unittest
 from pathlib import Path
 
@@ -18,6 +19,9 @@ from launcher import binaries
 from launcher.processes import HOST, ROOT
 
 PASSWORD = "a: $(secret)"
+# The scripts look up names that have an address only while a pod runs. These two need no DNS.
+RESOLVABLE_HOST = "localhost"
+UNRESOLVABLE_HOST = "not..a..name"
 
 
 def dry_run_install(values):
@@ -129,7 +133,8 @@ class Values(unittest.TestCase):
             "extraVolumeMounts[0].name=key"
         ).stdout
 
-        init_container, node_container = rendered.split("initContainers:")[1].split("containers:")
+        node_pod = rendered.split("initContainers:")[1].split("\n---\n")[0]
+        init_container, node_container = node_pod.split("containers:")
         for expected in [
             'TO, value: "1000000000123"',
             'BUMP, value: "1000000000"',
@@ -142,13 +147,17 @@ class Values(unittest.TestCase):
         self.assertIn("restore.quorate", node_container)
 
     def test_every_container_has_one_temporary_directory(self) -> None:
-        all_pods = "balancer.enabled=true,webapp.enabled=true,disasterRecovery.enabled=true"
+        all_pods = (
+            "balancer.enabled=true,webapp.enabled=true,disasterRecovery.enabled=true,"
+            "bootstrap.enabled=false"
+        )
         user_tmp_mount = "extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/tmp"
         restore = (
             "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
         )
 
-        # Nodes, balancers, web apps and the backup job are 4 kinds of pods with 6 containers.
+        # Nodes, balancers, web apps and the backup job are 4 kinds of pods with 6 containers. The
+        # bootstrap job writes no files.
         for values in [
             all_pods,
             f"{all_pods},{user_tmp_mount}",
@@ -162,6 +171,16 @@ class Values(unittest.TestCase):
                 result.stderr,
             )
             self.assertEqual(result.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
+
+    def test_offline_renderings_have_the_same_bootstrap_job_and_no_hook(self) -> None:
+        def jobs(values: str) -> list[str]:
+            rendered = dry_run_install(values).stdout
+            return re.findall(r'kind: Job\nmetadata:\n  name: "(.*)"', rendered)
+
+        (job,) = jobs("replicaCount=3")
+        self.assertRegex(job, "^quorate-bootstrap-")
+        self.assertEqual(jobs("replicaCount=5"), [job], "a completed job is not run again")
+        self.assertEqual(jobs("bootstrap.enabled=false"), [])
 
     def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
         # The founders are the pods that may bootstrap the cluster. There are at most 7 of them,
@@ -228,6 +247,7 @@ class Scripts(unittest.TestCase):
             "PATH": f"{self.folder}/bin:/usr/bin:/bin",
             "ETCDCTL_DIAL_TIMEOUT": "60s",
             "ETCDCTL_COMMAND_TIMEOUT": "60s",
+            "BOOTSTRAP_HOST": RESOLVABLE_HOST,
         }
 
     def unused_url(self):
@@ -247,6 +267,20 @@ class Scripts(unittest.TestCase):
     def run_script(self, name, **env):
         """Runs one of the chart's shell scripts with these additional variables."""
         return self.run_program("sh", CHART / f"files/{name}.sh", **env)
+
+    def assert_prepare_waits(self, **env: str | Path) -> None:
+        """Checks that prepare.sh finds no cluster, says what to do, and leaves the volume empty."""
+        with subprocess.Popen(
+            ["sh", CHART / "files/prepare.sh"],
+            cwd=self.folder,
+            env=self.env | {"PROBE_URLS": f"{self.unused_url()}/livez/running"} | env,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as script:
+            first_line = script.stdout.readline()
+            script.kill()
+        self.assertIn("This volume is empty", first_line)
+        self.assertEqual(list((self.folder / env["DATA"]).iterdir()), [])
 
     def start_node(self, name, peer_url, **more_flags):
         """Starts a cluster of one node, points later commands at it, and returns its client URL."""
@@ -352,9 +386,13 @@ class Scripts(unittest.TestCase):
             "MEMBERS": f"q-0={peer_url}",
         }
         self.assertIn(
-            "already runs", self.run_script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout
+            "does not restore",
+            self.run_script("prepare", PROBE_URLS=f"{url}/livez/running", **restore).stdout,
         )
         self.assertEqual(list(volume.iterdir()), [])
+
+        # After the bootstrap job has ended, a forgotten startFromSnapshot restores nothing.
+        self.assert_prepare_waits(BOOTSTRAP_HOST=UNRESOLVABLE_HOST, **restore)
 
         for _start_of_the_pod in range(2):
             result = self.run_script("prepare", PROBE_URLS=f"{self.unused_url()}/readyz", **restore)
@@ -458,40 +496,67 @@ class Scripts(unittest.TestCase):
         for expected in ["exec quorate balancer", "exec quorate web"]:
             self.assertRegex(rendered, rf"(?s){expected}\n(?:(?!\n---).)*name: POD_IP")
 
-    def test_only_the_first_pods_may_found_a_cluster(self):
+    def test_only_the_first_pods_of_a_new_release_may_found_a_cluster(self):
         def prepare(pod, founders, url):
-            """Runs prepare.sh for a pod. `founders` pods may bootstrap the cluster.
-
-            The script looks for a running cluster at `url`. With `None`, it is expected to wait
-            forever, and is stopped after three seconds with status 124.
-            """
-            command = ["sh", CHART / "files/prepare.sh"]
-            if url is None:
-                command = ["timeout", "3", *command]
-            return self.run_program(
-                *command,
+            """Runs prepare.sh for a pod. `founders` pods may bootstrap the cluster."""
+            return self.run_script(
+                "prepare",
                 DATA="second",
                 POD=pod,
                 FOUNDERS=founders,
-                PROBE_URLS=f"{url or self.unused_url()}/readyz",
+                PROBE_URLS=f"{url}/livez/running",
             )
 
-        # While no cluster is running, only the founders (q-0 to q-2) start.
-        self.assertEqual(prepare("q-2", founders="3", url=self.unused_url()).returncode, 0)
-        self.assertEqual(prepare("q-3", founders="3", url=None).returncode, 124, "it waits")
+        # While there is no cluster, only the founders (q-0 to q-2) start, and only while the
+        # bootstrap job runs.
+        self.assert_prepare_waits(DATA="second", POD="q-3", FOUNDERS="3")
+        self.assert_prepare_waits(
+            DATA="second", POD="q-2", FOUNDERS="3", BOOTSTRAP_HOST=UNRESOLVABLE_HOST
+        )
 
         running_url = self.start_node("first", self.unused_url())
+        self.run_script("bootstrap", PROBE_URLS=f"{running_url}/livez/running").check_returncode()
         self.assertEqual(prepare("q-4", founders="3", url=running_url).returncode, 0)
         # With one more pod, the founders would no longer be a majority.
         for pod, founders in [("q-1", "1"), ("q-5", "3")]:
             self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
 
-        (self.folder / "second/node-1").mkdir()
+        self.assertEqual(prepare("q-2", founders="3", url=self.unused_url()).returncode, 0)
+        self.assertEqual((self.folder / "second/node-1/bootstrap-expect").read_text(), "3\n")
         self.assertEqual(
             prepare("q-1", founders="1", url=self.unused_url()).returncode,
             0,
-            "a member that has joined earlier still starts",
+            "a volume that is in use still starts",
         )
+
+    def test_a_rollback_neither_removes_members_nor_creates_a_cluster(self) -> None:
+        def refusal(**changes: str) -> str:
+            env = {
+                "RELEASE": "q",
+                "NAMESPACE": "default",
+                "INSTALLED_SIZE": "3",
+                "TARGET_SIZE": "3",
+                "FIRST_SURPLUS_HOST": UNRESOLVABLE_HOST,
+                "PROBE_URLS": f"{self.unused_url()}/livez/running",
+            }
+            result = self.run_script("rollback", **(env | changes))
+            self.assertEqual(result.returncode != 0, bool(result.stderr), result.stderr)
+            return result.stderr
+
+        self.assertEqual(refusal(), "")
+        self.assertEqual(refusal(TARGET_SIZE="5"), "")
+        self.assertEqual(refusal(SHRUNK_FROM="5", SHRUNK_AT="1"), "")
+
+        for has_more_members in [
+            {"INSTALLED_SIZE": "5"},
+            {"SHRUNK_FROM": "5", "SHRUNK_AT": str(int(time.time()))},
+            {"FIRST_SURPLUS_HOST": RESOLVABLE_HOST},
+        ]:
+            self.assertIn("would remove members", refusal(**has_more_members))
+
+        self.assertIn("would create or restore", refusal(MAY_BOOTSTRAP="true"))
+        url = self.start_node("first", self.unused_url())
+        self.assertEqual(refusal(MAY_BOOTSTRAP="true", PROBE_URLS=f"{url}/livez/running"), "")
 
     def test_a_volume_of_etcd_is_refused(self):
         (self.folder / "first/data/member").mkdir(parents=True)

@@ -66,3 +66,36 @@ class Scaling(unittest.TestCase):
 
         with self.assertRaisesRegex(Failure, "would lose the quorum"):
             self.upgrade(2)
+
+    def bootstrap_jobs(self) -> list[str]:
+        selector = "--selector=app.kubernetes.io/component=bootstrap"
+        return self.namespace.kubectl("get", "jobs", selector, "--output=name").split()
+
+    def test_only_an_installation_lets_nodes_create_a_cluster(self) -> None:
+        self.use_namespace("bootstrap")
+        self.upgrade(3, "--set=image.tag=misspelt")
+        (first_job,) = self.bootstrap_jobs()
+
+        # The job has not run, so the upgrade that corrects the image replaces it.
+        self.upgrade(3)
+        (second_job,) = self.bootstrap_jobs()
+        self.assertNotEqual(first_job, second_job)
+
+        self.namespace.kubectl("delete", second_job)
+        self.upgrade(3)
+        self.assertEqual(self.bootstrap_jobs(), [])
+
+    def test_a_rollback_changes_nothing_until_its_check_has_passed(self) -> None:
+        self.use_namespace("rollback")
+        self.upgrade(1)
+        self.upgrade(5)
+
+        # No pod runs here, so the job with the check never ends.
+        with self.assertRaisesRegex(Failure, "quorate-rollback"):
+            self.namespace.helm("rollback", "quorate", "1", "--timeout=1s")
+        self.assertEqual(self.replicas(), 5)
+
+        # The command that the job prints when it refuses.
+        pending = "owner=helm,name=quorate,status=pending-rollback"
+        self.namespace.kubectl("delete", "secret", "-l", pending)
+        self.upgrade(3)

@@ -3,8 +3,10 @@
 A `Trial` is one run of a scenario, with clients that write throughout it.
 """
 
+from functools import partial
+
 from launcher import binaries
-from launcher.processes import Failure, output_of
+from launcher.processes import Failure, log_progress, output_of
 
 from .images import CURRENT_TAG, EARLIER_TAG, export_earlier_release
 from .release import Release, extra_env_vars
@@ -92,6 +94,39 @@ def all_pods(trial: Trial) -> None:
     trial.stop_load_and_check_data(release)
 
 
+def rollback(trial: Trial) -> None:
+    """rollbacks cannot remove nodes, and a release that has lost all volumes stays unready"""
+    namespace = trial.namespace
+    release = trial.install(trial.new_release({"replicaCount": 1}))
+    with trial.step("scaling to 3"):
+        release.apply({"replicaCount": 3})
+        release.wait_until_ready()
+        members = release.wait_for_members()
+
+    with trial.step("rolling back to 1 node, which is refused, and to 3"):
+        _require_refused_rollback(trial, release, revision=1)
+        pending = f"owner=helm,name={release.name},status=pending-rollback"
+        namespace.kubectl("delete", "secret", "-l", pending)
+        release.apply({"commonAnnotations": {"upgraded": "true"}})
+        namespace.helm("rollback", release.name, "2")
+    _require_same_members(release, members)
+    trial.stop_load_and_check_data(release)
+
+    log_progress("  deleting all pods and their claims")
+    namespace.kubectl("delete", "pvc,pods", "--all", "--wait=false")
+    for pod in release.pod_names:
+        trial.processes.wait_until(
+            f"{pod} says that its volume is empty",
+            partial(_is_waiting_for_cluster, trial, pod),
+        )
+
+    log_progress("  installing the release again")
+    namespace.helm("uninstall", release.name, "--wait")
+    trial.begin_history("again/")
+    trial.install(release)
+    trial.stop_load_and_check_data(release)
+
+
 def no_volumes(trial: Trial) -> None:
     """without persistence, a pod is deleted, and all are replaced in turn"""
     release = trial.install(trial.new_release({"persistence": {"enabled": False}}))
@@ -108,6 +143,21 @@ def run_rolling_update(trial: Trial, release: Release) -> None:
         old_uids = release.pod_uids()
         release.apply({"podAnnotations": {"restarted": "true"}})
         release.wait_until_ready(old_uids=old_uids)
+
+
+def _require_refused_rollback(trial: Trial, release: Release, revision: int) -> None:
+    try:
+        trial.namespace.helm("rollback", release.name, str(revision))
+    except Failure as refusal:
+        if f"{release.name}-rollback" not in str(refusal):
+            raise
+    else:
+        raise Failure(f"the release was rolled back to revision {revision}")
+
+
+def _is_waiting_for_cluster(trial: Trial, pod: str) -> bool:
+    namespace = trial.namespace
+    return "This volume is empty" in namespace.machine.running_log(namespace.name, pod, "prepare")
 
 
 def _pod_versions(trial: Trial, release: Release) -> set[str]:

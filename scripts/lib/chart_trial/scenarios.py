@@ -21,6 +21,7 @@ SCENARIOS = {
     "scale": Scenario(lifecycle.scale),
     "lost-volume": Scenario(lifecycle.lost_volume),
     "all-pods": Scenario(lifecycle.all_pods),
+    "rollback": Scenario(lifecycle.rollback),
     "no-volumes": Scenario(lifecycle.no_volumes),
     "archive": Scenario(copies.archive),
     "standby": Scenario(copies.standby),

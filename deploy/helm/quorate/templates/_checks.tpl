@@ -111,7 +111,7 @@ fullnameOverride: {{ include "quorate.fullname" . }} has more than 45 characters
 
 {{/* QUORATE_X takes precedence over ETCD_X, and the variables of Bitnami's scripts mean nothing to a node. */}}
 {{- define "quorate.problems.variables" -}}
-{{- $taken := list "INITIAL_CLUSTER" "CONFIG_FILE" "ROOT_PASSWORD" "ROOT_PASSWORD_FILE" "START_FROM_SNAPSHOT" "DISASTER_RECOVERY" "WAL_DIR" }}
+{{- $taken := list "INITIAL_CLUSTER" "BOOTSTRAP_EXPECT" "CONFIG_FILE" "ROOT_PASSWORD" "ROOT_PASSWORD_FILE" "START_FROM_SNAPSHOT" "DISASTER_RECOVERY" "WAL_DIR" }}
 {{- range include "quorate.nodeEnv" . | fromYamlArray }}{{ $taken = trimPrefix "QUORATE_" .name | append $taken }}{{ end }}
 {{- range .Values.extraEnvVars }}
 {{- if has (regexReplaceAll "^(QUORATE|ETCD)_" .name "") $taken }}
@@ -173,11 +173,6 @@ The nodes were scaled with kubectl. With Helm 4, the next upgrade that changes r
 {{- end }}
 {{- if $values.disasterRecovery.enabled }}
 disasterRecovery saves backups, but never restores one by itself, because that discards later writes.
-{{- end }}
-{{- range $key := list "startFromSnapshot" "startFromArchive" }}
-{{- if (get $values $key).enabled }}
-Turn off {{ $key }} once the cluster runs. Otherwise it returns to that state if it loses its volumes.
-{{- end }}
 {{- end }}
 {{- if or $values.extraEnvVarsCM $values.extraEnvVarsSecret }}
 Variables in extraEnvVarsCM and extraEnvVarsSecret cannot replace those of the chart, and ETCD_ROOT_PASSWORD sets no password.

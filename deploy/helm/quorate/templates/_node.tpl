@@ -8,8 +8,6 @@
 - {name: QUORATE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
 - name: QUORATE_JOIN
   {{ include "quorate.fromMembers" (list . "peer-urls") }}
-- name: QUORATE_BOOTSTRAP_EXPECT
-  {{ include "quorate.fromMembers" (list . "count") }}
 - {name: QUORATE_DATA_DIR, value: /var/lib/quorate}
 {{- /* A member that was removed, such as by scaling down, can then join again with its old volume. */}}
 - {name: QUORATE_SHARED_DATA_DIR, value: "true"}
@@ -138,6 +136,10 @@ env:
     {{ include "quorate.fromMembers" (list . "count") }}
   - name: PROBE_URLS
     {{ include "quorate.fromMembers" (list . "probe-urls") }}
+  - {name: BOOTSTRAP_HOST, value: {{ printf "%s-bootstrap.%s.svc.%s." (include "quorate.fullname" .) (include "quorate.namespace" .) .Values.clusterDomain | quote }}}
+  {{- if not .Values.persistence.enabled }}
+  - {name: IS_EPHEMERAL, value: "true"}
+  {{- end }}
   {{- if .Values.startFromSnapshot.enabled }}
   - {name: SNAPSHOT, value: {{ print "/snapshot/" .Values.startFromSnapshot.snapshotFilename | quote }}}
   {{- else if $archive.enabled }}

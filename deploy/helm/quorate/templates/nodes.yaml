@@ -12,7 +12,8 @@
 {{- range mul $founders 2 | add -1 | max 3 | int | until }}
 {{- $pod := printf "%s-%d" $name . }}
 {{- $peers = include "quorate.url" (list $ $pod "peer") | append $peers }}
-{{- $probes = printf "%s/readyz?exclude=standby" (include "quorate.url" (list $ $pod "metrics")) | append $probes }}
+{{- /* Only a member of a cluster has this check, with or without a quorum. */}}
+{{- $probes = printf "%s/livez/running" (include "quorate.url" (list $ $pod "metrics")) | append $probes }}
 {{- end }}
 # What depends on the number of nodes. In their pods, it would restart them while they are scaled down, which costs the quorum.
 apiVersion: v1
@@ -65,11 +66,7 @@ spec:
         - name: quorate
           {{- include "quorate.container" (list . dict) | nindent 10 }}
           {{- include "quorate.nodeResources" . | nindent 10 }}
-          {{- if include "quorate.restores" . }}
           {{- include "quorate.script" (list . "start") | nindent 10 }}
-          {{- else }}
-          args: [node]
-          {{- end }}
           env:
             {{- include "quorate.nodeEnv" . | nindent 12 }}
             {{- with .Values.extraEnvVars }}

@@ -76,6 +76,12 @@ class Machine:
         pods = [pod for pod in self._pods_of(namespace) if pod.name == name]
         return pods[-1].containers[container].id
 
+    def running_log(self, namespace: str, name: str, container: str) -> str:
+        """The standard output of a container in the latest such pod; empty unless it is running."""
+        pods = [pod for pod in self._pods_of(namespace) if pod.name == name]
+        started = pods[-1].containers.get(container)
+        return docker("logs", started.id) if started and not started.has_exited() else ""
+
     def container_restarts(self, namespace: str) -> list[str]:
         """Describes each restart of a container that had exited or failed a probe.
 

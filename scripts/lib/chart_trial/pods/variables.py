@@ -45,7 +45,10 @@ def environment(
             case {"secretKeyRef": reference}:
                 value = read_data("secret", reference["name"])[reference["key"]]
             case {"configMapKeyRef": reference}:
-                value = read_data("configMap", reference["name"])[reference["key"]]
+                data = read_data("configMap", reference["name"])
+                if reference.get("optional") and reference["key"] not in data:
+                    continue
+                value = data[reference["key"]]
             case other:
                 raise Failure(f"this kind of variable is not implemented: {other}")
         variables[variable["name"]] = value
