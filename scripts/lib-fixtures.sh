@@ -64,7 +64,8 @@ record_answer() {
   run_client "$@" -w json | python3 -c '
 import base64, json, sys
 volatile = {"cluster_id", "member_id", "raft_term", "clientURLs", "ttl", "leader", "term", "healthy", "health", "role",
-           "for_ms", "next", "decisions", "failure_tolerance", "min_voters", "max_voters", "reap_after_ms"}
+           "for_ms", "next", "decisions", "failure_tolerance", "min_voters", "max_voters", "reap_after_ms",
+           "rejected_writes", "enforced"}
 def stable_part(answer):
     if isinstance(answer, dict):
         return {name: stable_part(value) for name, value in answer.items() if name not in volatile}

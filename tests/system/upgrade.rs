@@ -9,6 +9,7 @@ mod failover;
 mod forks;
 mod history;
 mod nodes;
+mod quotas;
 
 use std::path::Path;
 
@@ -30,6 +31,17 @@ fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> Upgraded
         UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir).peer_urls(peer_urls));
     // The fixtures were recorded with n1 in this zone.
     nodes.cluster.nodes[N1].add_flags(["--zone=rack-1"]);
+    nodes
+}
+
+/// New nodes n1, n2 and n3 with the data of the fixture's `backup.db`, not started yet.
+fn restore_three_nodes(dir: &Path) -> UpgradedCluster {
+    let nodes = UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir));
+    for name in ["n1", "n2", "n3"] {
+        let mut restore = quorate();
+        restore.args(["snapshot", "restore", "backup.db", "--data-dir", name]);
+        restore.current_dir(dir).run().assert_success();
+    }
     nodes
 }
 
@@ -109,13 +121,7 @@ async fn standbys_of_earlier_builds_complete_their_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_earlier_builds_are_restored() {
     for dir in unpack_for_each_build("backup") {
-        let mut nodes = UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir.path()));
-        for name in ["n1", "n2", "n3"] {
-            let mut restore = quorate();
-            restore.args(["snapshot", "restore", "backup.db", "--data-dir", name]);
-            restore.current_dir(dir.path()).run().assert_success();
-        }
-
+        let mut nodes = restore_three_nodes(dir.path());
         nodes.start(0..NODE_COUNT).await;
         let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         for index in 0..NODE_COUNT {
