@@ -13,8 +13,9 @@ pub mod items;
 mod kind;
 mod listing;
 mod shapes;
+mod unpublished;
 
 pub use command_line::CommandLine;
 pub use folding::Entries;
 pub use kind::Kind;
-pub use listing::{Listings, check_against_listings};
+pub use listing::{Listings, check_against_listings, check_unpublished_libraries};

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 
 use crate::folding::{Entries, format_entries, parse_entries};
 use crate::kind::Kind;
-use crate::shapes;
+use crate::{shapes, unpublished};
 
 /// If this variable is set, [`check_against_listings`] writes the listing that it names:
 /// [`UNRELEASED`], or the number of a release.
@@ -31,6 +31,14 @@ pub fn check_against_listings(kind: Kind, current: &Entries) -> anyhow::Result<(
         UNRELEASED => listings.write_unreleased(kind, current),
         version => listings.write_release(version, kind, current),
     }
+}
+
+/// [`Listings::check_unpublished`] with the listings of this package.
+///
+/// # Errors
+/// As that function.
+pub fn check_unpublished_libraries(items: &Entries, libraries: &[&str]) -> anyhow::Result<()> {
+    Listings::new(Path::new(env!("CARGO_MANIFEST_DIR"))).check_unpublished(items, libraries)
 }
 
 /// The listings of all releases, and that of the additions since.
@@ -85,6 +93,15 @@ impl Listings {
             return Ok(());
         }
         create_listing(&self.unreleased, kind, &additions)
+    }
+
+    /// Checks that these libraries, which are never published, have only released public items.
+    ///
+    /// # Errors
+    /// Names every other item, even if `unreleased/` lists it.
+    pub fn check_unpublished(&self, items: &Entries, libraries: &[&str]) -> anyhow::Result<()> {
+        let additions = self.validated_additions(Kind::Items, items)?;
+        unpublished::reject_additions(&additions, libraries)
     }
 
     /// Fails unless the unreleased listing has exactly the additions in `current`.

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use quorate_surface::{Entries, Kind, check_against_listings, items};
+use quorate_surface::{Entries, Kind, check_against_listings, check_unpublished_libraries, items};
 use serde::Deserialize;
 
 /// Crates that replace dependencies of openraft, in this or an earlier release, and are not public
@@ -37,6 +37,8 @@ struct Metadata {
 
 #[derive(Deserialize)]
 struct Package {
+    /// The registries that it may be published to; `None` for all.
+    publish: Option<Vec<String>>,
     targets: Vec<Target>,
 }
 
@@ -47,13 +49,19 @@ struct Target {
     src_path: PathBuf,
 }
 
+struct Library {
+    target: Target,
+    is_published: bool,
+}
+
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let libraries = public_libraries(&args.workspace)?;
 
     let mut entries = Entries::new();
     let mut shapes = Entries::new();
-    for Target { name, src_path, .. } in &libraries {
+    for library in &libraries {
+        let Target { name, src_path, .. } = &library.target;
         let json = args.json.join(format!("{name}.json"));
         ensure!(
             json.exists(),
@@ -70,6 +78,9 @@ fn main() -> anyhow::Result<()> {
     // Check shapes first, because a new field would otherwise be reported as an addition that only
     // has to be listed.
     check_against_listings(Kind::Shapes, &shapes)?;
+    let unpublished = libraries.iter().filter(|library| !library.is_published);
+    let unpublished = Vec::from_iter(unpublished.map(|library| library.target.name.as_str()));
+    check_unpublished_libraries(&entries, &unpublished)?;
     check_against_listings(Kind::Items, &entries)?;
     println!(
         "{} libraries have all public items of earlier releases, and only the listed additions",
@@ -86,7 +97,7 @@ fn is_for_fuzzing(entry: &str, library: &str) -> bool {
 
 /// The libraries for users. cargo is asked for them, because the JSON of a library remains after it
 /// was removed.
-fn public_libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
+fn public_libraries(workspace: &Path) -> anyhow::Result<Vec<Library>> {
     let output = Command::new("cargo")
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
         .current_dir(workspace)
@@ -96,11 +107,17 @@ fn public_libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
     ensure!(output.status.success(), "cargo metadata failed");
     let metadata: Metadata = serde_json::from_slice(&output.stdout)?;
 
-    let targets = metadata
-        .packages
-        .into_iter()
-        .flat_map(|package| package.targets);
-    let libraries = targets.filter(|target| {
+    let targets = metadata.packages.into_iter().flat_map(|package| {
+        let is_published = package
+            .publish
+            .is_none_or(|registries| !registries.is_empty());
+        let targets = package.targets.into_iter();
+        targets.map(move |target| Library {
+            target,
+            is_published,
+        })
+    });
+    let libraries = targets.filter(|Library { target, .. }| {
         let path = target.src_path.strip_prefix(&metadata.workspace_root);
         let is_for_tests = path.is_ok_and(|path| path.iter().any(|dir| dir == "tests"));
         target.kind == ["lib"] && !is_for_tests && !STUB_CRATES.contains(&target.name.as_str())

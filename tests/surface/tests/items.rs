@@ -292,3 +292,32 @@ fn a_new_exhaustive_type_is_refused_with_advice() {
     ];
     assert_eq!(errors[1..], expected);
 }
+
+#[test]
+fn a_library_that_is_never_published_gets_only_hidden_items() {
+    if !is_rustdoc_format_supported() {
+        return;
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let listings = Listings::new(dir.path());
+    listings
+        .write_release("1", Kind::Items, &entries(LIBRARY_SOURCE))
+        .unwrap();
+
+    let hidden = "#[doc(hidden)] pub mod internals { pub fn added() {} }";
+    let current = entries(&format!("{LIBRARY_SOURCE} {hidden}"));
+    listings.check_unpublished(&current, &["sample"]).unwrap();
+
+    // Listing the addition suffices only if the library is published.
+    let current = entries(&format!("{LIBRARY_SOURCE} pub fn added() {{}}"));
+    listings.write_unreleased(Kind::Items, &current).unwrap();
+    listings.check_unpublished(&current, &["sam"]).unwrap();
+
+    let result = listings.check_unpublished(&current, &["sample"]);
+    let error = result.unwrap_err().to_string();
+    assert!(
+        error.ends_with("`internals`:\n  sample fn added()"),
+        "{error}"
+    );
+}
