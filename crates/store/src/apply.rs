@@ -164,6 +164,7 @@ pub(crate) fn apply(
         point,
         revision: core.state.revision(),
         compacted: core.state.compacted(),
+        history_complete_from: core.history_complete_from,
     };
     let item = QueueItem {
         authors,

@@ -40,6 +40,8 @@ pub(crate) enum Key<'a> {
     DictionaryPiece { number: u32, piece: u32 },
     /// How far compacted values have been erased from the files, see `erase_state`.
     Erasure,
+    /// The revision from which no sweep has removed anything, see `history_start`.
+    HistoryStart,
     /// Replicated state other than keys, such as a lease, user or role, with its key from kv-core.
     Metadata(&'a [u8]),
     /// A block of records, with the revision of the first one, see `block`.
@@ -54,6 +56,8 @@ const AUTHORS_PREFIX: u8 = 0x05;
 // Releases 0.1.1 and 0.1.2 ignore the keys between authors and metadata.
 const DICTIONARY_PIECE_PREFIX: u8 = 0x06;
 const ERASURE_PREFIX: u8 = 0x07;
+/// Follows [`ERASURE_PREFIX`], because no other prefix is free below that of metadata.
+const HISTORY_START_SUFFIX: u8 = 0x01;
 const METADATA_PREFIX: u8 = 0x08;
 const BLOCK_PREFIX: u8 = 0x10;
 
@@ -96,6 +100,7 @@ impl<'a> Key<'a> {
             .concat()
             .into(),
             Key::Erasure => Bytes::from_static(&[ERASURE_PREFIX]),
+            Key::HistoryStart => Bytes::from_static(&[ERASURE_PREFIX, HISTORY_START_SUFFIX]),
             Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
             Key::Block(revision) => Bytes::copy_from_slice(&Key::encode_block_key(revision)),
         }
@@ -145,6 +150,7 @@ impl<'a> Key<'a> {
                 })
             }
             Some((&ERASURE_PREFIX, [])) => Ok(Key::Erasure),
+            Some((&ERASURE_PREFIX, [HISTORY_START_SUFFIX])) => Ok(Key::HistoryStart),
             Some((&METADATA_PREFIX, key)) => Ok(Key::Metadata(key)),
             Some((&BLOCK_PREFIX, rest)) => decode_revision(rest).map(Key::Block),
             _ => Err(Damage("an unknown key")),
@@ -265,6 +271,7 @@ mod tests {
             (0..3_u32, any::<u32>())
                 .prop_map(|(number, piece)| Key::DictionaryPiece { number, piece }),
             Just(Key::Erasure),
+            Just(Key::HistoryStart),
             prop::sample::select(metadata.to_vec()).prop_map(Key::Metadata),
             (number.clone(), number).prop_map(|(main, sub)| Key::Block(Revision { main, sub })),
         ]

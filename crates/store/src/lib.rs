@@ -46,6 +46,7 @@ pub mod fuzz;
 mod golden;
 mod hash;
 mod history;
+mod history_start;
 mod install;
 #[doc(hidden)]
 pub mod internals;

@@ -157,6 +157,7 @@ impl LiveGeneration {
         let StoreContents {
             state,
             meta,
+            history_complete_from,
             dictionaries,
             damage,
             ..
@@ -168,7 +169,7 @@ impl LiveGeneration {
             usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
 
         let core = CoreState {
-            history_complete_from: state.compacted(),
+            history_complete_from,
             state,
             applied: meta.applied.clone(),
             journal: MetadataJournal::new(meta.applied.as_ref().map_or(0, |point| point.index)),
@@ -185,6 +186,7 @@ impl LiveGeneration {
             queue.clone(),
             engine.clone(),
             meta,
+            history_complete_from,
             builder,
             index_staleness.clone(),
         );

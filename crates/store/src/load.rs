@@ -32,7 +32,7 @@ use crate::{
     damage::DamageTracker,
     engine::{Batch, Engine, EngineError, EngineSchema},
     error::StoreFault,
-    leftover,
+    history_start, leftover,
     meta::{BlockTally, MetaRecord, MetadataTally, RecordTally, SavedIndex},
     options::MaintenanceThresholds,
     record::RecordView,
@@ -75,6 +75,8 @@ pub struct Loaded {
 pub(crate) struct StoreContents {
     pub(crate) state: State,
     pub(crate) meta: MetaRecord,
+    /// The revision from which no sweep has removed anything. At most the compacted revision.
+    pub(crate) history_complete_from: i64,
     pub(crate) dictionaries: Arc<Dictionaries>,
     /// The estimated startup time spent on changes that the saved index does not cover, see
     /// [`estimate_replay_ns`].
@@ -204,6 +206,7 @@ pub(crate) fn read_with_peer_records(
     };
     Ok(StoreContents {
         state,
+        history_complete_from: history_start::read(engine, &meta)?,
         meta,
         dictionaries,
         replay_ns,

@@ -164,6 +164,18 @@ impl MetaRecord {
         }
     }
 
+    /// A hash that changes whenever an entry is applied, or a sweep removes records or authors.
+    pub(crate) fn history_fingerprint(&self) -> u64 {
+        let numbers = [
+            self.applied.as_ref().map_or(0, |point| point.index),
+            self.compacted.cast_unsigned(),
+            self.swept_revision.cast_unsigned(),
+            self.record_tally.records,
+            self.record_tally.sum,
+        ];
+        hash_entry(b"history", numbers.map(u64::to_le_bytes).as_flattened())
+    }
+
     fn flags(&self) -> u8 {
         let mut flags = 0;
         if self.cluster_id.is_some() {

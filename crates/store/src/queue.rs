@@ -59,6 +59,7 @@ pub(crate) enum StoreChange {
         point: AppliedPoint,
         revision: i64,
         compacted: i64,
+        history_complete_from: i64,
     },
     /// A part of the next saved index.
     IndexPart { part: u32, keys: Bytes },

@@ -3,9 +3,9 @@
 //! A compaction only hides revisions from clients. Their records stay until a sweep removes them,
 //! so delaying the sweep retains them without any change to the replicated state.
 //!
-//! After a restart, the store cannot tell whether a sweep had already removed some of them. A
-//! [`Checkpoint`] proves that it had not: sweeps only remove records, so the same number of records
-//! means the same records, even if an earlier release has run in between.
+//! The store remembers across restarts where its complete history begins, see `history_start`.
+//! Releases up to 0.1.5 save a [`Checkpoint`] instead, which [`resume`] accepts after an upgrade:
+//! sweeps only remove records, so the same number of records means the same records.
 //!
 //! `store.live()` is the store's current set of data, which a snapshot can replace. Revisions from
 //! its `history_complete_from` on still have all their records and authors. The author of a
@@ -55,7 +55,7 @@ pub fn changes(store: &Store, from: Position, bytes_max: usize) -> Result<Change
     store.visible_changes(from, bytes_max, Visibility::Unswept)
 }
 
-/// Describes retained revisions, so that they can be recognized after a restart.
+/// Describes the revisions that an earlier release has retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The compacted revisions that had all their records.
@@ -67,19 +67,7 @@ pub struct Checkpoint {
     pub first_author: Option<(i64, u64)>,
 }
 
-/// Builds a checkpoint of the compacted revisions that still have all their records. Reads the
-/// whole key index.
-pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
-    let live = store.live();
-    let _maintenance_guard = live.maintenance.lock();
-    let revisions = {
-        let core = live.core.read();
-        core.history_complete_from..core.state.compacted()
-    };
-    build_checkpoint(&live, revisions)
-}
-
-/// Makes the revisions of a checkpoint readable again after a restart. Does nothing if they have
+/// Makes the revisions of a checkpoint readable again after an upgrade. Does nothing if they have
 /// changed, or if later revisions may be incomplete.
 pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> {
     let live = store.live();

@@ -23,6 +23,7 @@ use crate::{
     damage::DamageTracker,
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
+    history_start,
     job::BatchEdit,
     meta::MetaRecord,
     queue::{QueueItem, StoreChange, WriteQueue},
@@ -38,6 +39,8 @@ pub(crate) struct EngineWriter {
     engine: Arc<dyn Engine>,
     /// The meta record as it is in the engine.
     meta: MetaRecord,
+    /// The revision from which the engine has all records and authors.
+    history_complete_from: i64,
     /// Packs records into compressed blocks. It holds no records between batches.
     builder: BlockBuilder,
     /// How far the copy of the key index on disk is behind the written batches.
@@ -50,6 +53,8 @@ struct PendingBatch {
     batch: Batch,
     /// The meta record after it.
     meta: MetaRecord,
+    /// The revision from which the engine has all records and authors after it.
+    history_complete_from: i64,
     /// The estimated time that the batch adds to the next start.
     replay_ns: u64,
 }
@@ -59,6 +64,7 @@ impl EngineWriter {
         queue: Arc<WriteQueue>,
         engine: Arc<dyn Engine>,
         meta: MetaRecord,
+        history_complete_from: i64,
         builder: BlockBuilder,
         index_staleness: Arc<IndexStaleness>,
     ) -> EngineWriter {
@@ -66,6 +72,7 @@ impl EngineWriter {
             queue,
             engine,
             meta,
+            history_complete_from,
             builder,
             index_staleness,
             damage: Arc::default(),
@@ -159,11 +166,15 @@ impl EngineWriter {
 
             match result {
                 Ok(PendingBatch {
-                    meta, replay_ns, ..
+                    meta,
+                    history_complete_from,
+                    replay_ns,
+                    ..
                 }) => {
                     self.index_staleness
                         .record_changes(replay_ns, meta.record_tally.records);
                     self.meta = meta;
+                    self.history_complete_from = history_complete_from;
                     return Ok(true);
                 }
                 Err(fault @ StoreFault::NoSpace { .. }) => {
@@ -187,6 +198,7 @@ impl EngineWriter {
         let mut pending = PendingBatch {
             batch: Batch::default(),
             meta: self.meta.clone(),
+            history_complete_from: self.history_complete_from,
             replay_ns: 0,
         };
 
@@ -209,7 +221,20 @@ impl EngineWriter {
         }
 
         batch.put(Key::Meta.to_bytes(), meta.encode());
+        self.put_history_start(&mut pending);
         Ok(pending)
+    }
+
+    /// The value exists only while compacted revisions are waiting for their sweep.
+    fn put_history_start(&self, pending: &mut PendingBatch) {
+        let complete_from = pending.history_complete_from;
+        let was_stored = self.history_complete_from < self.meta.compacted;
+
+        if complete_from < pending.meta.compacted {
+            history_start::put(complete_from, &pending.meta, &mut pending.batch);
+        } else if was_stored {
+            pending.batch.delete(Key::HistoryStart.to_bytes());
+        }
     }
 
     fn put_records(&mut self, items: &[Arc<QueueItem>], pending: &mut PendingBatch) {
@@ -242,7 +267,9 @@ impl EngineWriter {
                 point,
                 revision,
                 compacted,
+                history_complete_from,
             } => {
+                pending.history_complete_from = *history_complete_from;
                 meta.revision = *revision;
                 test_only_bug!("applied-point-lags" if point.index % 2 == 0 => return Ok(()));
                 meta.applied = Some(point.clone());
@@ -278,6 +305,7 @@ impl EngineWriter {
                 completed_revision,
                 keep_authors_from,
             } => {
+                pending.history_complete_from = *keep_authors_from;
                 meta.swept_revision = completed_revision.unwrap_or(meta.swept_revision);
                 authors::remove_compacted(&*self.engine, *keep_authors_from, batch)?;
                 self.remove_records(revisions, pending)?;
@@ -414,6 +442,7 @@ mod tests {
             point,
             revision: main,
             compacted: kv_core::State::NEVER_COMPACTED,
+            history_complete_from: kv_core::State::NEVER_COMPACTED,
         };
 
         let effects = Effects {
@@ -443,6 +472,7 @@ mod tests {
             queue.clone(),
             engine.clone(),
             MetaRecord::empty(cluster_id),
+            kv_core::State::NEVER_COMPACTED,
             builder,
             staleness,
         );

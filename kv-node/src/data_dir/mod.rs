@@ -6,7 +6,7 @@
 //!
 //! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can
 //! also contain `fixtures/` (with `--auto-tls`), `revisions.json` (with auto-compaction),
-//! `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens), `store.reserve`
+//! `revisions.unarchived` (up to 0.1.5), `tokens.used` (with simple tokens), `store.reserve`
 //! (when little space is free), `last-error.json` (after a disk error) and `bootstrap-expect`
 //! (until the node has a cluster).
 //!

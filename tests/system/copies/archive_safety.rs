@@ -149,17 +149,17 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
         &["compacted"],
     );
 
-    // Clients can no longer read the compacted revisions, but the node keeps them for the archive.
-    // This file lets it recognize them after the restart.
-    let checkpoint = site.cluster.members[0]
-        .data_dir
-        .join("revisions.unarchived");
-    eventually("a checkpoint", || async {
-        fs::metadata(&checkpoint).map_err(|error| error.to_string())
-    })
-    .await;
-
+    // Clients can no longer read the compacted revisions, but the node keeps them for the archive,
+    // even if it stops or crashes right after a compaction.
+    site.stop().await;
+    site.start(NO_FLAGS).await;
+    let last_revision = site.write_keys("hot/", 3).await;
+    site.run(&format!("compact {last_revision}"));
+    // A backup waits until the store has written the compaction, which the log would otherwise
+    // merely repeat after the crash.
+    site.run(&format!("snapshot save {}", env.path("backup.db")));
     site.kill();
+
     env.repair_archive();
     site.start(NO_FLAGS).await;
     site.wait_until_archived(last_revision).await;

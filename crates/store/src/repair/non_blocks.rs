@@ -75,9 +75,9 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             let entries = in_memory_metadata(live);
             live.run_job(move |edit| restore_metadata(edit, &entries))
         }
-        // These say who wrote each revision, and how far compacted values have been erased. The
-        // store works without them.
-        Ok(Key::Authors(_) | Key::Erasure) => live.run_job(move |edit| {
+        // These say who wrote each revision, and how far compacted values have been swept and
+        // erased. The store works without them.
+        Ok(Key::Authors(_) | Key::Erasure | Key::HistoryStart) => live.run_job(move |edit| {
             // The writer may have replaced the value since it was checked.
             if is_damaged(edit.engine, &key)? {
                 edit.batch.delete(key.clone());

@@ -1,6 +1,6 @@
 //! Tests that compacted revisions are readable for the archive only while they are complete.
 //!
-//! A sweep removes compacted revisions. A checkpoint records which of them are still complete.
+//! A sweep removes compacted revisions. The store remembers which of them are still complete.
 
 use std::path::Path;
 
@@ -98,11 +98,10 @@ fn only_the_archive_reads_retained_revisions_until_they_are_released() {
 }
 
 #[test]
-fn a_checkpoint_survives_a_restart_but_not_a_partial_sweep() {
+fn retained_revisions_survive_a_restart_but_not_a_partial_sweep() {
     for is_swept in [false, true] {
         let dir = tempfile::tempdir().expect("a directory");
         let store = compacted_store(dir.path());
-        let checkpoint = retained::checkpoint(&store).expect("counts");
         if is_swept {
             // Unlike `retained::sweep_step`, this ignores the limit and removes retained records.
             store.sweep_step().expect("sweeps");
@@ -110,11 +109,32 @@ fn a_checkpoint_survives_a_restart_but_not_a_partial_sweep() {
         }
         drop(store);
 
-        // A reopened store cannot tell whether a sweep had begun. `resume` makes the revisions
-        // readable again if they still match the checkpoint.
         let store = open(dir.path());
-        assert!(!can_read_unarchived_revisions(&store));
-        retained::resume(&store, &checkpoint).expect("counts");
         assert_eq!(can_read_unarchived_revisions(&store), !is_swept);
     }
+}
+
+#[test]
+fn a_compaction_during_a_sweep_is_retained_across_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = compacted_store(dir.path());
+    store.sweep_step().expect("sweeps");
+
+    let put = Command::Put(Put {
+        key: "key".into(),
+        ..Put::default()
+    });
+    let revision = LAST_REVISION + 2;
+    let commands = [put.clone(), put, Command::Compact(Compact { revision })];
+    let next_index = LAST_REVISION.cast_unsigned() + 1;
+    let entries: Vec<_> = (next_index..).zip(commands.map(Some)).collect();
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
+    store.sync().expect("syncs");
+    drop(store);
+
+    let store = open(dir.path());
+    assert_eq!(
+        retained::retained_range(&store),
+        Some(LAST_REVISION..revision)
+    );
 }

@@ -5,19 +5,12 @@
 //! could cause a write to be rejected.
 //!
 //! The archive is the continuous backup that the leader uploads. A sweep deletes compacted records
-//! from the disk, and `limit_sweeps` sets the revision up to which it may. A `Checkpoint` describes
-//! the retained revisions, so that the store recognizes them after a restart.
+//! from the disk, and `limit_sweeps` sets the revision up to which it may. The store itself
+//! remembers across restarts which compacted revisions it still has.
 
-use std::{
-    fs, io,
-    ops::Range,
-    path::{Path, PathBuf},
-    sync::atomic::Ordering,
-    time::Duration,
-};
+use std::{fs, io, ops::Range, path::Path, sync::atomic::Ordering, time::Duration};
 
 use kv_core::State;
-use kv_process::private;
 use kv_store::{
     Store,
     internals::retained::{self, Checkpoint},
@@ -33,7 +26,7 @@ use crate::{
         Node,
         change_stream::{ArchiveAndStandbyOptions, POLL_INTERVAL},
     },
-    runtime::blocking::{block_in_place, spawn_blocking},
+    runtime::blocking::block_in_place,
 };
 
 /// The call with which a member asks the leader for [`archived_revision`].
@@ -41,8 +34,7 @@ const RPC_NAME: &str = "archived-revision";
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The answer if the archive needs no revision.
 const NO_REVISIONS_NEEDED: i64 = i64::MAX;
-/// The file in the data directory with the [`Checkpoint`]. Its name begins with `revisions.`,
-/// because earlier releases accept any such file there.
+/// The file in the data directory in which releases up to 0.1.5 save a [`Checkpoint`].
 const CHECKPOINT_FILE: &str = "revisions.unarchived";
 
 /// The share of the quota at which the revisions are given up. It is below that of the quota
@@ -99,7 +91,6 @@ pub(crate) fn start(
         node,
         options,
         client,
-        checkpoint_path,
     };
     Some(retainer.run())
 }
@@ -146,7 +137,6 @@ struct RevisionRetainer {
     node: Node,
     options: ArchiveAndStandbyOptions,
     client: ControlClient,
-    checkpoint_path: PathBuf,
 }
 
 impl RevisionRetainer {
@@ -161,7 +151,6 @@ impl RevisionRetainer {
     async fn retain_while_needed(&self) {
         let store = self.node.store();
         let started_at = Instant::now();
-        let mut checkpointed_revisions = None;
 
         while let Some(revisions) = retained::retained_range(store) {
             if !self.is_needed_by_archive(&revisions).await {
@@ -173,11 +162,6 @@ impl RevisionRetainer {
                     "removing compacted revisions that the archive may lack: {reason}"
                 );
                 return retained::limit_sweeps(store, revisions.end);
-            }
-
-            if checkpointed_revisions.as_ref() != Some(&revisions) {
-                self.save_checkpoint().await;
-                checkpointed_revisions = Some(revisions);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -233,37 +217,10 @@ impl RevisionRetainer {
         }
         None
     }
-
-    async fn save_checkpoint(&self) {
-        let store = self.node.store().clone();
-        let checkpoint_path = self.checkpoint_path.clone();
-        if let Ok(Err(error)) =
-            spawn_blocking(move || write_checkpoint(&store, &checkpoint_path)).await
-        {
-            tracing::warn!(%error, "cannot save {CHECKPOINT_FILE}, which the archive needs after a restart");
-        }
-    }
 }
 
-fn write_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
-    // The store verifies the checkpoint against the number of records of these revisions, and the
-    // first of them whose author (the client that wrote it) is recorded.
-    let Checkpoint {
-        revisions,
-        records,
-        first_author,
-    } = retained::checkpoint(store).map_err(io::Error::other)?;
-
-    // Sync the store first, so that after a crash it has all records that the checkpoint counts.
-    store.sync().map_err(io::Error::other)?;
-    // Replaces the file atomically, with access only for this user.
-    private::replace(
-        checkpoint_path,
-        &serde_json::to_vec(&(revisions, records, first_author))?,
-    )
-}
-
-/// An outdated file does no harm, because the store verifies the checkpoint.
+/// Keeps the revisions that an earlier release has retained. An outdated file does no harm,
+/// because the store verifies the checkpoint.
 fn resume_from_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
     let json = match fs::read(checkpoint_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
