@@ -160,7 +160,8 @@ groups:
           runbook_url: docs/operating/runbooks.md#quoratequotanearlyfull
           summary: The store of {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.
           description: >-
-            When it is full, the cluster rejects writes. Compact the history, delete keys, or raise --quota-backend-bytes.
+            When it is full, the cluster rejects writes. Raise --quota-backend-bytes, which keeps all data. A compaction
+            also makes room, but permanently discards the history that undo and revert need.
 
       # A limit of 0 closes a prefix on purpose.
       - alert: QuoratePrefixQuotaNearlyFull
@@ -173,8 +174,8 @@ groups:
           runbook_url: docs/operating/runbooks.md#quorateprefixquotanearlyfull
           summary: The prefix {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.
           description: >-
-            At the limit, writes under this prefix are rejected. Delete keys and compact the history, or raise the limit
-            with `quorate quota set`.
+            At the limit, writes under this prefix are rejected. Raise it with `quorate quota set`, which keeps all data.
+            A compaction also makes room, but permanently discards the history that undo and revert need.
 
       - alert: QuorateOutOfSpace
         expr: max by (cluster) (quorate_alarms{job="quorate", alarm="NOSPACE"}) > 0
@@ -183,8 +184,8 @@ groups:
           runbook_url: docs/operating/runbooks.md#quorateoutofspace
           summary: The cluster rejects writes, because its quota or the leader's disk is full.
           description: >-
-            `quorate alarm list` shows the member. Free space on its disk, or compact the history. The alarm then
-            ends automatically.
+            `quorate alarm list` shows the member. Free space on its disk, or raise --quota-backend-bytes. The alarm then
+            ends automatically. A compaction also makes room, but permanently discards the history that undo and revert need.
 
       - alert: QuorateBackupsFail
         expr: max by (cluster) (increase(quorate_backup_failures_total{job="quorate"}[15m])) > 0

@@ -1,6 +1,10 @@
 //! The `quota` commands with real nodes, a balancer and web apps.
 
-use quorate_harness::{Execute, Launcher, System, client_command, eventually, put_eventually};
+use std::process::Command;
+
+use quorate_harness::{
+    Execute, Launcher, System, client_command, eventually, put_eventually, quorate_path,
+};
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,6 +39,48 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
     let body = response.text().await.unwrap();
     for expected in ["prefix quota exceeded", "nothing was stored"] {
         assert!(body.contains(expected), "{body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advice_after_a_rejected_undo_keeps_the_deleted_values() {
+    let cluster = Launcher::new(1).start().await;
+    let run = |line: &str| client_command(&cluster.endpoints(), line).run();
+    let value = "x".repeat(1000);
+
+    // The error and the finding must each lead to the undo.
+    for (prefix, uses_status) in [("error/", false), ("finding/", true)] {
+        let mut revision = 0;
+        for number in 0..3 {
+            revision =
+                put_eventually(&cluster.client(), &format!("{prefix}{number}"), &value).await;
+        }
+        run(&format!("del {prefix} --prefix")).assert_success();
+        // The undo exceeds both limits, and the bytes more than twice.
+        run(&format!("quota set {prefix} --bytes 2000 --keys 2")).assert_success();
+
+        let undo = format!("undo {} --yes", revision + 1);
+        let error = run(&undo).stderr_text();
+        let command = if uses_status {
+            eventually("the finding", || async {
+                let status = run("status").text();
+                let start = status.find(&format!("prefix {prefix:?}")).ok_or(&*status)?;
+                let mut lines = status[start..].lines();
+                let line = lines.find(|line| line.contains(quorate_path()));
+                let line = line.ok_or(&*status)?;
+                Ok::<_, String>(line[line.find(quorate_path()).unwrap()..].to_owned())
+            })
+            .await
+        } else {
+            let command = error.split('`').nth(1).expect(&error);
+            command.replacen("quorate", quorate_path(), 1)
+        };
+
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &command]).run().assert_success();
+        run(&undo).assert_success();
+        let restored = run(&format!("get {prefix}2 --print-value-only")).assert_success();
+        assert_eq!(restored.trim(), value);
     }
 }
 

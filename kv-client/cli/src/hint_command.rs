@@ -104,7 +104,7 @@ impl HintCommandBuilder {
 
     /// Completes the commands that a text has in backquotes. They keep the program's name, like the
     /// commands for nodes beside them.
-    fn complete_advice(&self, text: &str) -> String {
+    pub(crate) fn complete_advice(&self, text: &str) -> String {
         let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
         for quoted in parts.iter_mut().skip(1).step_by(2) {
             // A backquote in a member's name ends the part inside a quoted argument.

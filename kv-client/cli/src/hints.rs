@@ -163,14 +163,14 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
             "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`"
         }
         ErrorCode::PrefixQuotaExceeded => {
-            "this write was not executed; `quota list` shows the usage, and `compact` and `quota set` need the root role"
+            "this write was not executed; `quota list` shows the usage, and `quota set` needs the root role"
         }
         ErrorCode::TooManyLeases => {
             "no lease was granted; `status` shows who holds most leases without keys"
         }
         ErrorCode::DiskFull => "free space on that node's disk, and try again",
         ErrorCode::NoSpace => {
-            "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact"
+            "the disk or the quota of a node is full: `status` shows which, and what uses the space; free disk space there, or raise --quota-backend-bytes. Do not compact before an undo or revert: that permanently discards the values that it needs"
         }
         _ => return None,
     })

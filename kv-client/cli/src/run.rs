@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use futures::future::LocalBoxFuture;
 use kv_client::{Client, Error};
 use kv_process::errln;
-use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request};
+use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request, internals::ErrorCode};
 use tracing::level_filters::LevelFilter;
 
 use super::{
@@ -24,6 +24,7 @@ use super::{
     exit::{Exit, Failure},
     global::{Global, WriteOut},
     help::completion::completion,
+    hint_command::HintCommandBuilder,
     lease::{LeaseAction, LeaseCommand},
     members::MemberCommand,
     migrate, output,
@@ -104,6 +105,11 @@ pub(crate) fn run_and_report(
             && let Some(hint) = missing_permission_hint(&global, &action).await
         {
             failure = Failure::new(failure.exit, failure.message, hint);
+        }
+        // This error has the command that raises the quota.
+        if failure.error_code() == Some(ErrorCode::PrefixQuotaExceeded) {
+            let hint_builder = HintCommandBuilder::new(&global, caller);
+            failure.message = hint_builder.complete_advice(&failure.message);
         }
         print_failure(&global, failure)
     })

@@ -237,7 +237,7 @@ impl SpaceMonitor {
         {
             tracing::warn!(
                 allowance_bytes,
-                "the quota does not count all the memory that this store uses: compact, or raise --quota-backend-bytes and the memory"
+                "the quota does not count all the memory that this store uses: raise --quota-backend-bytes and the memory, or compact, which permanently discards the history that undo and revert need"
             );
         }
     }
@@ -320,7 +320,7 @@ impl SpaceMonitor {
                 tracing::warn!(
                     used_bytes,
                     quota_bytes,
-                    "quota nearly used up: compact, delete keys, or raise --quota-backend-bytes"
+                    "quota nearly used up: raise --quota-backend-bytes, or delete keys and compact, which permanently discards the history that undo and revert need"
                 );
             }
             has_warned = is_near;

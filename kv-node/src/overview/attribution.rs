@@ -10,7 +10,8 @@ use bytes::Bytes;
 use kv_core::{
     Command, Put, State,
     internals::{
-        ExceededLimit, QuotaStatus, lease_grants, lease_usage, quota_statuses, quota_violation,
+        ExceededLimit, KeyUsage, QuotaStatus, QuotaViolation, lease_grants, lease_usage,
+        quota_statuses, quota_violation,
     },
 };
 use kv_proto::usage::{Holder, Leases, PrefixQuota};
@@ -34,7 +35,6 @@ const REJECTION_WINDOW: Duration = Duration::from_secs(60);
 /// member sees it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Attribution {
-    pub(super) revision: i64,
     /// The quotas that reject writes come first, and then the fullest.
     pub(super) quotas: Vec<QuotaReport>,
     /// Whether prefix quotas exist but are not enforced.
@@ -62,7 +62,6 @@ impl Attribution {
         leases.bytes = memory_charge_bytes(lease_totals.memory_bytes);
 
         Attribution {
-            revision: node.store().revision(),
             quotas,
             are_quotas_suspended: node.inner.space.are_prefix_quotas_suspended(),
             leases,
@@ -113,6 +112,7 @@ pub(super) struct QuotaReport {
 struct Rejection {
     noticed_at: Instant,
     limit: ExceededLimit,
+    needed: KeyUsage,
 }
 
 impl QuotaReport {
@@ -131,6 +131,12 @@ impl QuotaReport {
             Some(rejection) => matches!(rejection.limit, ExceededLimit::Keys(_)),
             None => self.keys_percent() > self.bytes_percent(),
         }
+    }
+
+    /// The limits with which the last rejected write would have fitted; 0 without a rejection.
+    pub(super) fn needed_by_rejected_write(&self) -> KeyUsage {
+        self.rejection
+            .map_or_else(KeyUsage::default, |rejection| rejection.needed)
     }
 
     fn bytes_percent(&self) -> Option<u64> {
@@ -180,9 +186,10 @@ impl QuotaTracker {
             let previous_rejected_writes =
                 previous.map_or(0, |report| report.status.rejected_writes);
             let rejection = if status.rejected_writes > previous_rejected_writes {
-                last_exceeded_limit(state, &prefix).map(|limit| Rejection {
+                last_violation(state, &prefix).map(|violation| Rejection {
                     noticed_at: Instant::now(),
-                    limit,
+                    limit: violation.limit,
+                    needed: violation.needed,
                 })
             } else {
                 previous.and_then(|report| report.unresolved_rejection(&status))
@@ -193,15 +200,15 @@ impl QuotaTracker {
     }
 }
 
-/// The limit at which the quota of `prefix` last rejected a write. `quota_violation` looks a quota
-/// up by the key of a command, so the put only serves to name the prefix.
-fn last_exceeded_limit(state: &State, prefix: &Bytes) -> Option<ExceededLimit> {
+/// The reason for which the quota of `prefix` last rejected a write. `quota_violation` looks a
+/// quota up by the key of a command, so the put only serves to name the prefix.
+fn last_violation(state: &State, prefix: &Bytes) -> Option<QuotaViolation> {
     let put = Command::Put(Put {
         key: prefix.clone(),
         ..Put::default()
     });
     let since_revision = 0;
-    quota_violation(state, &put, since_revision).map(|violation| violation.limit)
+    quota_violation(state, &put, since_revision)
 }
 
 /// A limit at which a member has rejected requests in about the last minute.

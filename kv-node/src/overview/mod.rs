@@ -39,6 +39,7 @@ mod poll;
 mod problems;
 mod recorder;
 mod releases;
+pub(crate) mod remedies;
 mod trace;
 mod transfer;
 mod units;

@@ -35,8 +35,8 @@ async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
     send_ok(&server, "PUT", "/v1/kv/a/1", "").await;
     let revision = server.node.store().revision();
     let message = format!(
-        "{QUOTA_EXCEEDED}: \"a/\" has a key limit of 1; delete keys, or raise the limit with \
-         `quorate quota set`"
+        "{QUOTA_EXCEEDED}: \"a/\" has a key limit of 1; raise it with \
+         `quorate quota set a/ --keys 4`, or delete unneeded keys"
     );
 
     let put = PutRequest {

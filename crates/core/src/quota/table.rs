@@ -42,6 +42,10 @@ pub struct QuotaViolation {
     pub prefix: Bytes,
     /// The limit that the write would have exceeded.
     pub limit: ExceededLimit,
+    /// The quota as it is now.
+    pub quota: Quota,
+    /// The limits with which the write would have fitted; 0 for one that it did not exceed.
+    pub needed: KeyUsage,
 }
 
 /// All quotas, ordered by prefix. No prefix starts with another.
@@ -56,7 +60,14 @@ struct TrackedQuota {
     cache: Option<CachedUsage>,
     rejected_writes: u64,
     /// The store's revision at the last rejection, and the reason.
-    last_rejection: Option<(i64, ExceededLimit)>,
+    last_rejection: Option<(i64, Excess)>,
+}
+
+/// See the fields of [`QuotaViolation`].
+#[derive(Clone, Copy, Debug)]
+struct Excess {
+    limit: ExceededLimit,
+    needed: KeyUsage,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -185,14 +196,14 @@ impl QuotaTable {
             let tracked = &mut self.0[position];
             // Deletions alone are always allowed, so that a full prefix can be cleaned up.
             if delta.has_put
-                && let Some(limit) = tracked.find_exceeded_limit(delta, index, compacted)
+                && let Some(excess) = tracked.find_exceeded_limit(delta, index, compacted)
             {
                 // The command is rolled back, so the store stays at the revision before its
                 // records.
                 let (first_at, _) = &records[0];
                 let store_revision = first_at.main - 1;
                 tracked.rejected_writes += 1;
-                tracked.last_rejection = Some((store_revision, limit));
+                tracked.last_rejection = Some((store_revision, excess));
                 return Err(Error::NoSpace);
             }
         }
@@ -232,11 +243,13 @@ impl QuotaTable {
     /// Why the quota of a key last rejected a write, unless that was before `revision`.
     pub(crate) fn violation_since(&self, key: &[u8], revision: i64) -> Option<QuotaViolation> {
         let tracked = &self.0[self.position_for_key(key)?];
-        let (rejected_at, limit) = tracked.last_rejection?;
+        let (rejected_at, Excess { limit, needed }) = tracked.last_rejection?;
 
         (rejected_at >= revision).then(|| QuotaViolation {
             prefix: tracked.quota.prefix.clone(),
             limit,
+            quota: tracked.quota.clone(),
+            needed,
         })
     }
 }
@@ -258,7 +271,7 @@ impl TrackedQuota {
         delta: UsageDelta,
         index: &KeyIndex,
         compacted: i64,
-    ) -> Option<ExceededLimit> {
+    ) -> Option<Excess> {
         if let Some(cache) = self.cache {
             let exceeded = self.compare_with_limits(delta.add_to(cache.usage), delta);
             // A deliberate bug that test builds can enable, to prove that the tests detect it.
@@ -277,21 +290,20 @@ impl TrackedQuota {
         self.compare_with_limits(usage_after, delta)
     }
 
-    fn compare_with_limits(
-        &self,
-        usage_after: KeyUsage,
-        delta: UsageDelta,
-    ) -> Option<ExceededLimit> {
+    fn compare_with_limits(&self, usage_after: KeyUsage, delta: UsageDelta) -> Option<Excess> {
         // Existing keys remain writable after the key limit was lowered.
-        if let Some(keys_max) = self.quota.keys_max
-            && delta.keys > 0
-            && usage_after.keys > keys_max
-        {
-            return Some(ExceededLimit::Keys(keys_max));
-        }
+        let keys_max = self.quota.keys_max;
+        let exceeded_keys = keys_max.filter(|&max| delta.keys > 0 && usage_after.keys > max);
+        let exceeded_bytes = self.quota.bytes_max.filter(|&max| usage_after.bytes > max);
 
-        let bytes_max = self.quota.bytes_max?;
-        (usage_after.bytes > bytes_max).then_some(ExceededLimit::Bytes(bytes_max))
+        let limit = exceeded_keys
+            .map(ExceededLimit::Keys)
+            .or(exceeded_bytes.map(ExceededLimit::Bytes))?;
+        let needed = KeyUsage {
+            bytes: exceeded_bytes.map_or(0, |_| usage_after.bytes),
+            keys: exceeded_keys.map_or(0, |_| usage_after.keys),
+        };
+        Some(Excess { limit, needed })
     }
 }
 

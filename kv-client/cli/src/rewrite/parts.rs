@@ -103,7 +103,7 @@ pub(super) async fn check_space(
             format_size(bytes as u64),
             format_size(free_bytes)
         ),
-        "nothing was changed. Deleted values count until they are compacted: raise --quota-backend-bytes, or save a backup, compact, and use `revert --from FILE --to REVISION`",
+        "nothing was changed. Raise --quota-backend-bytes on all members, which keeps all data. Deleted values count until a compaction, which permanently discards the history of all keys: save a backup before you compact, and then use `revert --from FILE --to REVISION`",
     ))
 }
 

@@ -167,6 +167,15 @@ impl Finding {
         self
     }
 
+    /// Adds a compaction as the last resort, after a `fix` that keeps all data. This is the only
+    /// way to suggest that command, so that it always follows a description of what it destroys.
+    pub(super) fn with_compaction(mut self, revision: i64) -> Finding {
+        self.problem.fix += &format!(
+            " If you do not need the history, save a backup and compact. That permanently discards the old values of all keys: changes up to revision {revision} can no longer be undone or reverted, and watches that are further behind fail:"
+        );
+        self.with_command(format!("quorate compact {revision}"))
+    }
+
     pub(super) fn with_culprits<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
         self.culprits.extend(ids.into_iter().map(str::to_owned));
         self

@@ -114,7 +114,7 @@ fn check_memory(
         Finding::warning(
             Code::MemoryLow,
             format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", format_size(used), format_size(limit)),
-            "Raise the memory limit of its container or unit, or use a larger machine. Compacting and deleting keys frees memory.",
+            "Raise the memory limit of its container or unit, or use a larger machine. Deleting keys and compacting also frees memory, but then no earlier change can be undone or reverted.",
         )
     })
 }

@@ -255,7 +255,7 @@ fn failed_check_finding(name: &str, check: &str, reason: &str, faults: StorageFa
         DAMAGE_CHECK => Finding::error(
             Code::StoreDamaged,
             format!("The store of {name} is damaged: {reason}. Requests that need the damaged values fail there."),
-            "Check its disk. The node repairs the values as soon as another member can supply them. If none can, overwrite or delete the keys that its log names and compact, or stop it and save what can be read:",
+            "Check its disk. The node repairs the values as soon as another member can supply them. If none can, stop it and save what can be read. The alternative is to overwrite or delete the keys that its log names and compact, after which no earlier change of any key can be undone or reverted. To save the data:",
         )
         .with_command("quorate salvage DATA_DIR --to FILE"),
         DISK_CHECK => Finding::warning(

@@ -22,6 +22,8 @@ const FORECAST_HORIZON_FACTOR: u64 = 12;
 const FREE_DISK_ADVICE: &str =
     "Free space on that disk, or use a larger one; it then continues automatically.";
 
+const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, --auto-compaction-retention limits the history, and with it undo and revert, to a period.";
+
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let alarms = input
         .cluster
@@ -88,7 +90,7 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
         format!(
             "{name} has used up its quota{quota}, which counts keys and values before compression, or their memory. Writes are rejected."
         ),
-        "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
+        format!("The alarm ends automatically once there is space. {RAISE_QUOTA_ADVICE}"),
     );
 
     // Another member's quota only helps if this member's data would fit into it.
@@ -99,16 +101,11 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
         finding.problem.fix = format!(
             "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
         )
-    } else {
-        finding.problem.command = node.map(compact_command);
+    } else if let Some(node) = node {
+        // No defragmentation is suggested, because the quota does not count the space it frees.
+        finding = finding.with_compaction(node.revision);
     }
     finding.with_culprits([id])
-}
-
-/// The command that frees quota. Defragmentation is not suggested, because the quota does not count
-/// the space that it frees.
-fn compact_command(node: &Node) -> String {
-    format!("quorate compact {}", node.revision)
 }
 
 fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
@@ -121,11 +118,11 @@ fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding
     // A compaction cannot be undone, so suggest it only if the store is large enough to free the
     // missing space.
     if node.db_bytes >= FREE_BYTES_MIN.saturating_sub(node.free_bytes.unwrap_or(0)) {
-        finding.problem.fix += " If the store fills it, discard old revisions, after which watches and undos that need them fail:";
-        finding = finding.with_command(format!(
-            "{} && quorate defrag --cluster",
-            compact_command(node)
-        ));
+        finding.problem.fix += " The store may be what fills it.";
+        finding = finding.with_compaction(node.revision);
+        if let Some(command) = &mut finding.problem.command {
+            *command += " && quorate defrag --cluster";
+        }
     }
     finding
 }
@@ -185,9 +182,9 @@ fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
         format_size(node.quota_bytes),
         forecast.as_deref().unwrap_or_default()
     );
-    let fix = "Delete keys, raise --quota-backend-bytes on all members, or discard old revisions:";
     (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some()).then(|| {
-        Finding::warning(Code::QuotaFillsUp, text, fix).with_command(compact_command(node))
+        Finding::warning(Code::QuotaFillsUp, text, RAISE_QUOTA_ADVICE)
+            .with_compaction(node.revision)
     })
 }
 
@@ -239,8 +236,8 @@ fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
         Finding::warning(
             Code::NeverCompacted,
             format!("The history is not being compacted: {revisions} revisions are kept, and they count towards the quota"),
-            "Start all members with --auto-compaction-retention, such as 1h, or discard old revisions now:",
+            "To keep all of it, make sure that --quota-backend-bytes leaves room for it. To keep a period, start all members with --auto-compaction-retention, such as 1h: older changes can then no longer be undone or reverted.",
         )
-        .with_command(compact_command(node))
+        .with_compaction(node.revision)
     })
 }

@@ -537,6 +537,37 @@ fn nearly_full_or_quickly_filling_quota_is_reported() {
 }
 
 #[test]
+fn compaction_follows_a_harmless_remedy_and_a_warning() {
+    let causes: [fn(&mut TestCluster); 4] = [
+        |fixture| fixture.node_mut(1).db_used_bytes = 900 << 20,
+        |fixture| {
+            fixture.cluster.alarms = vec![Alarm {
+                member: "1".to_owned(),
+                kind: "NOSPACE".to_owned(),
+            }];
+        },
+        |fixture| {
+            fixture.node_mut(1).free_bytes = Some(5 << 20);
+            fixture.node_mut(1).db_bytes = 1 << 30;
+        },
+        |fixture| (0..3).for_each(|id| fixture.evidence_mut(id).uncompacted_revisions = 200_000),
+    ];
+
+    for cause in causes {
+        let mut fixture = TestCluster::new(3);
+        (0..3).for_each(|id| fixture.node_mut(id).revision = 70);
+        cause(&mut fixture);
+
+        let problem = fixture.findings().remove(0).problem;
+        assert!(problem.command.unwrap().starts_with("quorate compact 70"));
+        let (before, after) = problem.fix.split_once("compact").unwrap();
+        let is_harmless = before.contains("--quota-backend-bytes") || before.contains("Free space");
+        assert!(is_harmless, "{before}");
+        assert!(after.contains("up to revision 70 can no longer be undone"));
+    }
+}
+
+#[test]
 fn standby_is_not_advised_to_compact() {
     let mut fixture = TestCluster::new(3);
     fixture.node_mut(1).quota_bytes = 1000;

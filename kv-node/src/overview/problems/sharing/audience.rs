@@ -1,7 +1,8 @@
 //! Formats the names of keys and clients for findings, and hides them from other users.
 
-use kv_process::shell;
 use kv_proto::usage::Holder;
+
+use crate::overview::remedies::pasteable_argument;
 
 /// Number of clients that a finding lists.
 const HOLDERS_MAX: usize = 3;
@@ -49,15 +50,7 @@ impl Audience {
 
     /// A name as an argument of a command; `None` if it is hidden or would not survive pasting.
     pub(super) fn shell_argument(self, name: &[u8]) -> Option<String> {
-        let name = String::from_utf8_lossy(name);
-        // Clients split a command at ` && ` and append their own flags to each part. So `--` cannot
-        // be used to protect a name that starts with a dash. Hidden characters are invisible.
-        let is_unusable = name.is_empty()
-            || name.starts_with('-')
-            || name.contains(" && ")
-            || name.contains(char::REPLACEMENT_CHARACTER)
-            || name.contains(shell::is_hidden);
-        (self == Audience::Admin && !is_unusable).then(|| shell::word(&*name))
+        pasteable_argument(name).filter(|_| self == Audience::Admin)
     }
 }
 

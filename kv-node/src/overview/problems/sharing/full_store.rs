@@ -41,11 +41,12 @@ pub(super) fn add_cause(finding: &mut Finding, attribution: &Attribution, audien
         finding.evidence.extend(holders);
         lease_cause(attribution, audience)
     } else if sizes.all.is_mostly_history() {
-        history_cause(sizes, attribution.revision, audience)
+        // The general remedy ends with a compaction, so it fits.
+        return name_cause(finding, &describe_history(sizes, audience));
     } else {
         data_cause(sizes, audience)
     };
-    finding.problem.text += &format!(" Most space is used by {}.", cause.text);
+    name_cause(finding, &cause.text);
 
     // A finding without a command advises a larger quota, for example on a standby, which would
     // reject the command. That advice is kept.
@@ -53,6 +54,10 @@ pub(super) fn add_cause(finding: &mut Finding, attribution: &Attribution, audien
         cause.fix.clone_into(&mut finding.problem.fix);
         finding.problem.command = Some(cause.command);
     }
+}
+
+fn name_cause(finding: &mut Finding, cause: &str) {
+    finding.problem.text += &format!(" Most space is used by {cause}.");
 }
 
 /// Only leases with keys count towards the quota. Revoking them deletes data, so the command is a
@@ -70,13 +75,9 @@ fn lease_cause(attribution: &Attribution, audience: Audience) -> Cause {
     }
 }
 
-fn history_cause(sizes: &KeySizes, revision: i64, audience: Audience) -> Cause {
+fn describe_history(sizes: &KeySizes, audience: Audience) -> String {
     let dominant = dominant_prefix(sizes, sizes.all.history_bytes, |size| size.history_bytes);
-    Cause {
-        text: format!("history{}", describe_share(dominant, audience)),
-        fix: "Set or shorten --auto-compaction-retention. To free the space now, discard old revisions:",
-        command: format!("quorate compact {revision}"),
-    }
+    format!("history{}", describe_share(dominant, audience))
 }
 
 /// Only the operator knows which keys may be deleted, so the command deletes nothing.
@@ -88,7 +89,7 @@ fn data_cause(sizes: &KeySizes, audience: Audience) -> Cause {
 
     Cause {
         text: format!("current data{}", describe_share(dominant, audience)),
-        fix: "Raise --quota-backend-bytes on all members, or delete keys and then compact. To find the keys, run as root:",
+        fix: "To keep all data, raise --quota-backend-bytes on all members. Deleting keys makes room only with a compaction, after which no earlier change of any key can be undone or reverted. To find the keys, run as root:",
         command: match argument {
             Some(prefix) => format!("quorate get {prefix} --prefix --keys-only --limit 100"),
             None => "quorate top --once".to_owned(),

@@ -8,6 +8,7 @@ use crate::{
     overview::{
         attribution::{Attribution, QuotaReport},
         problems::finding::{Code, Finding},
+        remedies::{COMPACTION_EFFECT, raise_quota_command},
         units::format_size,
     },
 };
@@ -65,15 +66,12 @@ pub(super) fn nearly_full_quotas(attribution: &Attribution) -> impl Iterator<Ite
 
 fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audience) -> Finding {
     let cause = find_cause(report, attribution);
-    let (reason, advice) = match cause {
-        Cause::KeyCount => (" by the number of keys", "Delete keys, or"),
-        Cause::SizeOfValues => (", mostly by current values", "Delete keys and compact, or"),
-        Cause::SizeOfHistory => (
-            ", mostly by history",
-            "Shorten --auto-compaction-retention, or",
-        ),
-        Cause::SizeOfUnknownData => (" by values and history", "Delete keys and compact, or"),
-        Cause::RejectedWrite => ("", "If writes still do not fit,"),
+    let reason = match cause {
+        Cause::KeyCount => " by the number of keys",
+        Cause::SizeOfValues => ", mostly by current values",
+        Cause::SizeOfHistory => ", mostly by history",
+        Cause::SizeOfUnknownData => " by values and history",
+        Cause::RejectedWrite => "",
     };
 
     let prefix = audience.describe_prefix(&report.status.quota.prefix);
@@ -85,24 +83,36 @@ fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audi
         text += ". It has rejected writes in the last minute";
     }
 
-    let (action, command) = if cause == Cause::SizeOfHistory {
-        let command = format!("quorate compact {}", attribution.revision);
-        (
-            "discard the old revisions of all prefixes as root:",
-            command,
-        )
-    } else if let Some(command) = raise_command(report, audience) {
-        ("raise the quota:", command)
-    } else {
-        (
-            "raise the quota as root. To see the quotas:",
+    let (action, command) = match raise_command(report, audience) {
+        Some(command) => ("To raise the quota:", command),
+        None => (
+            "Only root can raise it. To see the quotas:",
             LIST_COMMAND.to_owned(),
-        )
+        ),
     };
 
-    Finding::warning(Code::PrefixQuota, text, format!("{advice} {action}"))
-        .with_command(command)
-        .with_evidence(describe_usage(&report.status))
+    Finding::warning(
+        Code::PrefixQuota,
+        text,
+        format!("{} {action}", advise(cause)),
+    )
+    .with_command(command)
+    .with_evidence(describe_usage(&report.status))
+}
+
+/// The rejected write may have been an undo, which a compaction would make impossible.
+fn advise(cause: Cause) -> String {
+    let compaction = match cause {
+        Cause::KeyCount => return "Raise the quota, or delete unneeded keys.".to_owned(),
+        Cause::RejectedWrite => return "If writes still do not fit, raise the quota.".to_owned(),
+        Cause::SizeOfHistory => {
+            "A compaction, or a shorter --auto-compaction-retention, also makes room"
+        }
+        Cause::SizeOfValues | Cause::SizeOfUnknownData => {
+            "Deleting keys makes room only with a compaction"
+        }
+    };
+    format!("Raising the quota keeps all data. {compaction}, but that {COMPACTION_EFFECT}.")
 }
 
 fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
@@ -120,28 +130,21 @@ fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
     }
 }
 
-/// The command that doubles the more heavily used limit. It repeats the other limit, which would
-/// otherwise be removed. `None` if the prefix cannot be shown to this audience as an argument.
+/// The command that doubles the more heavily used limit, and makes room for a rejected write.
+/// `None` if the prefix cannot be shown to this audience as an argument.
 fn raise_command(report: &QuotaReport, audience: Audience) -> Option<String> {
     let QuotaStatus { quota, usage, .. } = &report.status;
-    let mut command = format!(
-        "quorate quota set {}",
-        audience.shell_argument(&quota.prefix)?
-    );
+    let mut needed = report.needed_by_rejected_write();
 
-    let raises_keys = report.is_limited_by_keys();
-    for (flag, limit, used, is_raised) in [
-        ("bytes", quota.bytes_max, usage.bytes, !raises_keys),
-        ("keys", quota.keys_max, usage.keys, raises_keys),
-    ] {
-        let Some(mut limit) = limit else { continue };
-        if is_raised {
-            // The usage can exceed a limit that was set later, and doubling 0 would not raise it.
-            limit = limit.max(used).max(1).saturating_mul(2);
-        }
-        command += &format!(" --{flag} {limit}");
+    // The usage can exceed a limit that was set later.
+    if report.is_limited_by_keys() {
+        needed.keys = needed.keys.max(usage.keys).max(quota.keys_max?);
+    } else {
+        needed.bytes = needed.bytes.max(usage.bytes).max(quota.bytes_max?);
     }
-    Some(command)
+
+    let prefix = audience.shell_argument(&quota.prefix)?;
+    Some(raise_quota_command(&prefix, quota, needed))
 }
 
 fn describe_usage(QuotaStatus { quota, usage, .. }: &QuotaStatus) -> Vec<String> {
