@@ -13,7 +13,7 @@ use crate::{Client, Error, failover};
 impl Client {
     /// Writes one key that expires after `ttl_s` seconds. The key is attached to a new lease
     /// instead of the one in the request, and the ID of that lease is returned as well. Quorate
-    /// revokes the lease after the next such write of the key, unless other keys are attached.
+    /// ends the lease when the key is overwritten or deleted, unless other keys are attached.
     ///
     /// # Errors
     /// Those of [`Client::put`].
@@ -34,7 +34,7 @@ impl Client {
 }
 
 /// Grants an implicit lease, which only provides the TTL for one put of `key`, and returns its ID.
-/// Quorate recognizes such a lease by its ID, and revokes it when a newer one replaces it.
+/// Quorate recognizes such a lease by its ID, and ends it when the key is overwritten or deleted.
 ///
 /// # Errors
 /// As [`Client::lease_grant`].

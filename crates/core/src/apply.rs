@@ -4,6 +4,7 @@
 //! one, and rejects the writes of clients.
 
 use crate::auth::ChangedAuthEntry;
+use crate::ended_leases::EndedLeases;
 use crate::lease_grants::Grantor;
 use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, affects_quota_role};
 use crate::txn::{self, TxnBranch};
@@ -19,6 +20,14 @@ use crate::{
 pub(crate) enum QuotaMode {
     Ignore,
     Enforce,
+}
+
+/// The rules that later releases have added to writes. A log entry says which of them apply to it,
+/// so that all members agree, and the entries of earlier releases keep their results.
+pub(crate) struct WriteRules<'a> {
+    pub(crate) quotas: QuotaMode,
+    /// If set, a write ends the implicit leases that it takes from their keys, and lists them here.
+    pub(crate) ended_leases: Option<&'a mut EndedLeases>,
 }
 
 impl State {
@@ -39,15 +48,19 @@ impl State {
         command: &Command,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
-        self.apply_in_mode(values, command, QuotaMode::Ignore, effects)
+        let rules = WriteRules {
+            quotas: QuotaMode::Ignore,
+            ended_leases: None,
+        };
+        self.apply_with_rules(values, command, rules, effects)
     }
 
-    /// Like [`State::apply`], with or without prefix quotas.
-    pub(crate) fn apply_in_mode<V: Values>(
+    /// Like [`State::apply`], under the given rules.
+    pub(crate) fn apply_with_rules<V: Values>(
         &mut self,
         values: &V,
         with_caller: &Command,
-        mode: QuotaMode,
+        rules: WriteRules<'_>,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
         let (caller, command) = with_caller.split();
@@ -65,7 +78,7 @@ impl State {
         let result = match command {
             // A change of a quota is encoded as a change of the role `QUOTA_ROLE`. Without
             // `Enforce`, it is applied to that role, as a release without quotas would do.
-            Command::Auth(change) => match (mode, QuotaChange::from_command(command)) {
+            Command::Auth(change) => match (rules.quotas, QuotaChange::from_command(command)) {
                 (QuotaMode::Enforce, Some(change)) => self.change_quota(change, effects),
                 _ => self.apply_auth(change, effects),
             }
@@ -73,13 +86,13 @@ impl State {
             Command::As { .. } => unreachable!("the command was split from its caller"),
             Command::Compact(compact) => self.compact(compact).map_err(WriteError::Rejected),
             Command::Txn(txn) => {
-                self.write_atomically(values, mode, effects, |writer| writer.execute_txn(txn))
+                self.write_atomically(values, rules, effects, |writer| writer.execute_txn(txn))
             }
             Command::DeleteRange(delete) => {
-                self.write_atomically(values, mode, effects, |writer| writer.delete_range(delete))
+                self.write_atomically(values, rules, effects, |writer| writer.delete_range(delete))
             }
             Command::Put(put) => {
-                self.write_atomically(values, mode, effects, |writer| writer.put_outside_txn(put))
+                self.write_atomically(values, rules, effects, |writer| writer.put_outside_txn(put))
             }
             Command::LeaseGrant(grant) => {
                 // The user or client address that asks for the lease.
@@ -142,22 +155,23 @@ impl State {
     fn write_atomically<'a, V: Values>(
         &'a mut self,
         values: &'a V,
-        mode: QuotaMode,
+        rules: WriteRules<'_>,
         effects: &'a mut Effects,
         run: impl FnOnce(&mut CommandWriter<'a, V>) -> Result<Response, WriteError<V::Error>>,
     ) -> Result<Response, WriteError<V::Error>> {
         let mut writer = CommandWriter::new(self, values, effects);
         let mut result = run(&mut writer);
-        if mode == QuotaMode::Enforce
+        if rules.quotas == QuotaMode::Enforce
             && result.is_ok()
             && let Err(error) = writer.check_quotas()
         {
             result = Err(error.into());
         }
 
-        match &result {
-            Ok(_) => writer.commit(),
-            Err(_) => writer.roll_back(),
+        match (&result, rules.ended_leases) {
+            (Ok(_), Some(ended_leases)) => *ended_leases = writer.commit_and_end_leases(),
+            (Ok(_), None) => writer.commit(),
+            (Err(_), _) => writer.roll_back(),
         }
         result
     }

@@ -140,6 +140,13 @@ impl<'a> KeyWrites<'a> {
             .map_or(0, |history| history.count_writes_through(revision))
     }
 
+    /// The write with this number, counted from 0 as by [`KeyWrites::count_through`], and whether
+    /// it is a deletion.
+    pub fn get(self, number: usize) -> Option<(Revision, bool)> {
+        let entry = self.0?.get(number)?;
+        Some((entry.revision(), entry.is_deletion()))
+    }
+
     /// The revision of the last write up to this one; 0 if there is none.
     pub fn last_write_through(self, revision: i64) -> i64 {
         let Some(history) = self.0 else {

@@ -1,5 +1,6 @@
-//! Who has granted the leases, and which leases have been replaced. Each put with a TTL gets its
-//! own lease. That lease is *replaced* when the next such put of the key leaves it without keys.
+//! Who has granted the leases, and which leases have been replaced. Each put with a TTL gets an
+//! implicit lease, which the next write of the key ends. Log entries that release 0.1.5 can read do
+//! not do that, so there the next such put leaves the lease without keys, as *replaced*.
 //!
 //! A member learns both from the commands that it applies, and stores neither. After a restart or a
 //! snapshot it knows less than the others, so no outcome of a command may depend on this module.
@@ -83,6 +84,7 @@ pub struct LeaseGrants {
     /// Leases share these allocations. An entry is removed with its last lease.
     by_grantor: BTreeMap<Arc<Grantor>, LeaseCounts>,
     replaced: BTreeSet<i64>,
+    ended_by_writes: u64,
 }
 
 /// Always equal, because none of this is replicated, and comparing two `State`s must ignore it.
@@ -116,6 +118,15 @@ impl LeaseGrants {
     /// The IDs of the replaced leases.
     pub fn replaced(&self) -> impl Iterator<Item = i64> {
         self.replaced.iter().copied()
+    }
+
+    /// How many implicit leases have ended with a write since this state was loaded.
+    pub fn ended_by_writes(&self) -> u64 {
+        self.ended_by_writes
+    }
+
+    pub(crate) fn record_end_by_write(&mut self) {
+        self.ended_by_writes += 1;
     }
 
     /// Counts a new lease. Returns the grantor to pass to the other methods.

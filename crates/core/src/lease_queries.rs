@@ -38,6 +38,16 @@ pub fn lease_grants(state: &State) -> &LeaseGrants {
     state.leases.grants()
 }
 
+/// Whether any key is attached to its implicit lease.
+pub fn has_implicit_leases(state: &State) -> bool {
+    state.leases.has_implicit_leases()
+}
+
+/// The lease of a key; 0 if it has none.
+pub fn lease_of_key(state: &State, key: &[u8]) -> i64 {
+    state.leases.lease_of_key(key)
+}
+
 /// The leases from the ID `first` on, in ascending order.
 pub fn leases_from(state: &State, first: i64) -> impl Iterator<Item = LeaseSummary> {
     state.leases.lease_summaries_from(first)

@@ -64,6 +64,14 @@ impl Lease {
     }
 }
 
+/// A write has taken a key from a lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Detachment {
+    pub(crate) lease: i64,
+    /// Whether the lease was granted implicitly for that key.
+    pub(crate) is_implicit: bool,
+}
+
 /// A lease in a listing.
 #[derive(Clone, Debug)]
 pub struct LeaseSummary {
@@ -87,6 +95,8 @@ pub(crate) struct LeaseTable {
     lease_by_key: BTreeMap<Key, i64>,
     /// The memory that attached keys take in this table.
     attached_bytes: u64,
+    /// The number of keys that are attached to their implicit lease.
+    implicit_count: u64,
     /// The number of leases that each client (grantor) has granted. It is not replicated.
     grants: LeaseGrants,
 }
@@ -107,6 +117,10 @@ impl LeaseTable {
             keys: lease.keys.len() as u64,
             grantor: lease.grantor.clone(),
         })
+    }
+
+    pub(crate) fn has_implicit_leases(&self) -> bool {
+        self.implicit_count > 0
     }
 
     pub(crate) fn exists(&self, id: i64) -> bool {
@@ -194,6 +208,12 @@ impl LeaseTable {
         effects.remove_metadata(&MetadataKey::Lease(id));
     }
 
+    /// Removes an implicit lease from which a write has taken the key.
+    pub(crate) fn end_implicit(&mut self, id: i64, effects: &mut Effects) {
+        self.remove(id, effects);
+        self.grants.record_end_by_write();
+    }
+
     /// Creates a lease, or changes its TTL. Either way, it expires one TTL from now.
     pub(crate) fn upsert(&mut self, id: i64, ttl_s: i64, effects: &mut Effects) {
         let term = LeaseTerm::new(ttl_s, self.clock_ms);
@@ -251,7 +271,7 @@ impl LeaseTable {
     }
 
     /// Updates the lease of a key after a write.
-    pub(crate) fn apply_record(&mut self, record: &Record) {
+    pub(crate) fn apply_record(&mut self, record: &Record) -> Option<Detachment> {
         match record {
             Record::Put(kv) => self.set_lease_of_key(&kv.key, kv.lease),
             Record::Delete { key } => self.set_lease_of_key(key, NO_LEASE),
@@ -259,31 +279,41 @@ impl LeaseTable {
     }
 
     /// Attaches the key to this lease instead of any other; `NO_LEASE` for none.
-    fn set_lease_of_key(&mut self, key: &[u8], lease: i64) {
+    fn set_lease_of_key(&mut self, key: &[u8], lease: i64) -> Option<Detachment> {
         if self.lease_of_key(key) == lease {
-            return;
+            return None;
         }
 
-        let mut detached_key = None;
-        if let Some((key, old_id)) = self.lease_by_key.remove_entry(key) {
-            let old_lease = self.by_id.get_mut(&old_id).expect("a key's lease exists");
-            self.attached_bytes -= old_lease.detach(&key);
-            if old_lease.keys.is_empty() {
-                // An implicit lease is granted for a single put with a TTL. Once another such put
-                // has replaced it, it is no longer needed, and the leader revokes it.
-                let is_replaced = is_implicit_lease(lease, key.as_slice())
-                    && is_implicit_lease(old_id, key.as_slice());
-                self.grants
-                    .record_last_key_removal(old_id, &old_lease.grantor, is_replaced);
-            }
-            detached_key = Some(key);
-        }
+        let attached = self.lease_by_key.remove_entry(key);
+        let detachment = attached
+            .as_ref()
+            .map(|(key, old_id)| self.remove_key(*old_id, key, lease));
 
         if lease != NO_LEASE {
-            let key = detached_key.unwrap_or_else(|| key.into());
+            let key = attached.map_or_else(|| key.into(), |(key, _)| key);
             self.lease_by_key.insert(key.clone(), lease);
             self.add_key(lease, key)
                 .expect("a put names a lease that exists");
+        }
+        detachment
+    }
+
+    /// Removes a key from the set of the lease `id`. `next_id` is the lease that the key moves to.
+    fn remove_key(&mut self, id: i64, key: &Key, next_id: i64) -> Detachment {
+        let is_implicit = is_implicit_lease(id, key.as_slice());
+        self.implicit_count -= u64::from(is_implicit);
+
+        let lease = self.by_id.get_mut(&id).expect("a key's lease exists");
+        self.attached_bytes -= lease.detach(key);
+        if lease.keys.is_empty() {
+            let is_replaced = is_implicit && is_implicit_lease(next_id, key.as_slice());
+            self.grants
+                .record_last_key_removal(id, &lease.grantor, is_replaced);
+        }
+
+        Detachment {
+            lease: id,
+            is_implicit,
         }
     }
 
@@ -293,6 +323,7 @@ impl LeaseTable {
         if lease.keys.is_empty() {
             self.grants.record_first_key(id, &lease.grantor);
         }
+        self.implicit_count += u64::from(is_implicit_lease(id, key.as_slice()));
         self.attached_bytes += lease.attach(key);
         Some(())
     }

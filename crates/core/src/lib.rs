@@ -61,6 +61,7 @@ mod clock_steps;
 mod command;
 mod copy;
 mod effects;
+mod ended_leases;
 mod error;
 mod footprint;
 mod history;
@@ -158,13 +159,15 @@ pub mod internals {
     // A `ClockStep` records that a clock has gone back.
     pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
     // An implicit lease is granted for a single put with a TTL.
-    pub use crate::implicit_lease::implicit_lease_id;
+    pub use crate::ended_leases::EndedLeases;
+    pub use crate::implicit_lease::{implicit_lease_id, is_implicit_lease};
     pub use crate::index_scan::{KeyWrites, ValueLocation};
     // A revision that is too large for one log entry, in the form in which a standby applies it.
     pub use crate::large_revision::LargeRevision;
     pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants};
     pub use crate::lease_queries::{
-        LeaseUsage, lease_grants, lease_usage, leases_from, quota_memory_bytes,
+        LeaseUsage, has_implicit_leases, lease_grants, lease_of_key, lease_usage, leases_from,
+        quota_memory_bytes,
     };
     pub use crate::lease_table::LeaseSummary;
     // `Evidence` tells whether two clusters have the same lineage. A `Fork` is where a lineage

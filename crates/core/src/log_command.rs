@@ -11,7 +11,9 @@ use bytes::Bytes;
 
 use crate::{
     Authorship, Caller, Command, Effects, Origin, Outcome, StandbyChange, State, Values,
-    apply::QuotaMode, large_revision::LargeRevision,
+    apply::{QuotaMode, WriteRules},
+    ended_leases::EndedLeases,
+    large_revision::LargeRevision,
 };
 
 /// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant
@@ -60,6 +62,15 @@ pub enum LogCommand<'a> {
         /// With `None`, only leases without keys are revoked.
         key_revision_max: Option<i64>,
     },
+    /// A write that ends the implicit leases which it takes from their keys.
+    EndingLeases {
+        /// The command, with its caller.
+        command: Command,
+        /// When it was sent, and from where; `None` if that is unknown, or is inside the command.
+        origin: Option<Origin<'a>>,
+        /// Whether prefix quotas apply to it.
+        has_quotas: bool,
+    },
 }
 
 /// Replaces the cluster configuration and applies a command, unless another amendment came first.
@@ -81,6 +92,7 @@ impl LogCommand<'_> {
             | Self::Write { command, .. }
             | Self::Copy { command, .. }
             | Self::WithQuotas { command, .. }
+            | Self::EndingLeases { command, .. }
             | Self::RevokeLeases { command, .. } => Some(command),
             Self::CopyLarge { .. } => None,
             Self::Amend(amendment) => amendment.command.as_ref(),
@@ -98,6 +110,7 @@ impl LogCommand<'_> {
             | Self::Write { command, .. }
             | Self::Copy { command, .. }
             | Self::WithQuotas { command, .. }
+            | Self::EndingLeases { command, .. }
             | Self::RevokeLeases { command, .. } => Cow::Borrowed(command),
             Self::CopyLarge { revision, .. } => Cow::Owned(
                 Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node),
@@ -106,7 +119,8 @@ impl LogCommand<'_> {
         }
     }
 
-    /// Applies `command`, which is the result of [`LogCommand::resolve_command`].
+    /// Applies `command`, which is the result of [`LogCommand::resolve_command`], and appends the
+    /// authors of its revisions to `authors`.
     ///
     /// # Errors
     /// As [`State::apply`].
@@ -116,6 +130,36 @@ impl LogCommand<'_> {
         values: &V,
         command: &Command,
         effects: &mut Effects,
+        authors: &mut Vec<Authorship>,
+    ) -> Result<Outcome, V::Error> {
+        let attribution = state.attribute(command);
+        let revision_before = state.revision();
+        let mut ended_leases = EndedLeases::default();
+        let outcome = self.execute(state, values, command, effects, &mut ended_leases)?;
+
+        // A standby copies the authors from its source. Other clusters derive them from the
+        // command's caller and origin.
+        if let Some(copied) = self.copied_authors() {
+            let written = revision_before + 1..=outcome.revision;
+            let new_authors = copied.iter().filter(|by| written.contains(&by.revision));
+            authors.extend(new_authors.cloned());
+        } else if let Some(origin) = self.origin() {
+            let first_new = authors.len();
+            attribution.finish(origin, &outcome, authors);
+            if let Some(authorship) = authors.get_mut(first_new) {
+                ended_leases.record_in(&mut authorship.author);
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn execute<V: Values>(
+        &self,
+        state: &mut State,
+        values: &V,
+        command: &Command,
+        effects: &mut Effects,
+        ended_leases: &mut EndedLeases,
     ) -> Result<Outcome, V::Error> {
         if let Self::RevokeLeases {
             key_revision_max, ..
@@ -131,15 +175,38 @@ impl LogCommand<'_> {
             ));
         }
 
-        let mode = match self {
-            Self::WithQuotas { .. } => QuotaMode::Enforce,
-            _ => QuotaMode::Ignore,
+        let rules = WriteRules {
+            quotas: if self.has_quotas() {
+                QuotaMode::Enforce
+            } else {
+                QuotaMode::Ignore
+            },
+            ended_leases: self.ends_leases().then_some(ended_leases),
         };
-        state.apply_in_mode(values, command, mode, effects)
+        state.apply_with_rules(values, command, rules, effects)
+    }
+
+    /// Whether prefix quotas apply to it.
+    pub fn has_quotas(&self) -> bool {
+        match self {
+            Self::WithQuotas { .. } => true,
+            Self::EndingLeases { has_quotas, .. } => *has_quotas,
+            _ => false,
+        }
+    }
+
+    /// Whether it ends implicit leases. Their TTLs are recorded with the client's address, so a
+    /// write without one ends none.
+    fn ends_leases(&self) -> bool {
+        let Self::EndingLeases { command, .. } = self else {
+            return false;
+        };
+        let (caller, _) = command.split();
+        *caller != Caller::Node && self.origin().is_some()
     }
 
     /// The authors of the revisions that it copies, if it is a copy.
-    pub fn copied_authors(&self) -> Option<&[Authorship]> {
+    fn copied_authors(&self) -> Option<&[Authorship]> {
         match self {
             Self::Copy { authors, .. } | Self::CopyLarge { authors, .. } => Some(authors),
             _ => None,
@@ -167,6 +234,10 @@ impl LogCommand<'_> {
         match self {
             Self::Write { origin, .. }
             | Self::WithQuotas {
+                origin: Some(origin),
+                ..
+            }
+            | Self::EndingLeases {
                 origin: Some(origin),
                 ..
             } => Some(*origin),

@@ -1,7 +1,9 @@
 //! Executes the writes of a command atomically, at one revision.
 
+use crate::ended_leases::EndedLeases;
 use crate::index::KeyIndex;
 use crate::key::Key;
+use crate::lease_table::Detachment;
 use crate::txn::{TxnBranch, TxnStep};
 use crate::{
     DeleteRange, Effects, Error, KeyRange, KeyValue, Put, Range, Record, Response, Revision, State,
@@ -66,10 +68,26 @@ impl<'a, V: Values> CommandWriter<'a, V> {
     }
 
     /// Advances the revision if anything was written, and updates leases and prefix quotas.
-    pub(crate) fn commit(self) {
+    pub(crate) fn commit(mut self) {
+        self.publish_records(|_, _| {});
+    }
+
+    /// Like [`CommandWriter::commit`], and ends the implicit leases that have lost their keys.
+    pub(crate) fn commit_and_end_leases(mut self) -> EndedLeases {
+        let mut detachments = Vec::new();
+        self.publish_records(|at, detachment| detachments.push((at.sub, detachment)));
+
+        // A deliberate bug that test builds can enable, to prove that the tests detect it.
+        test_only_bug!("own-lease-outlives-its-key" => detachments.clear());
+        EndedLeases::end(&mut self.state.leases, &detachments, self.effects)
+    }
+
+    fn publish_records(&mut self, mut on_detachment: impl FnMut(Revision, Detachment)) {
         self.state.revision = self.visible_revision();
-        for (_, record) in &self.effects.records[self.first_record_index..] {
-            self.state.leases.apply_record(record);
+        for (at, record) in &self.effects.records[self.first_record_index..] {
+            if let Some(detachment) = self.state.leases.apply_record(record) {
+                on_detachment(*at, detachment);
+            }
             self.state.quotas.count_write(record);
         }
     }

@@ -114,26 +114,16 @@ pub(crate) fn apply(
             written: &all_effects.records,
         };
 
-        let attribution = core.state.attribute(command);
-        let revision_before = core.state.revision();
         let compacted_before = core.state.compacted();
-        match log_command.apply_resolved(&mut core.state, &values, command, &mut command_effects) {
+        match log_command.apply_resolved(
+            &mut core.state,
+            &values,
+            command,
+            &mut command_effects,
+            &mut authors,
+        ) {
             Ok(outcome) => {
                 let revision = outcome.revision;
-                // Record who made each new revision. A standby copies this from its source. Other
-                // clusters derive it from the command's user and origin (time and client address).
-                if let Some(copied_authors) = log_command.copied_authors() {
-                    let new_revisions = revision_before + 1..=revision;
-                    authors.extend(
-                        copied_authors
-                            .iter()
-                            .filter(|author| new_revisions.contains(&author.revision))
-                            .cloned(),
-                    );
-                } else if let Some(origin) = log_command.origin() {
-                    attribution.finish(origin, &outcome, &mut authors);
-                }
-
                 // The journal lists changes of leases, users and roles for archives and standbys.
                 if let Some(step) = MetadataStep::of(
                     Position { revision, index },

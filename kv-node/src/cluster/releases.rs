@@ -149,6 +149,9 @@ impl VersionTracker {
         let round = self.fetch_versions().await;
         self.versions.lock().record(round);
 
+        self.space
+            .set_may_end_implicit_leases(self.all_members_support(Feature::OwnLeases));
+
         // A member that has never answered must not turn quotas off. If that member runs a release
         // without quotas, it stops at the first log entry that is subject to a quota.
         let feature = Feature::PrefixQuotas;

@@ -23,7 +23,7 @@ use std::{
 
 use kv_core::{
     AlarmKind,
-    internals::{has_quotas, lease_usage, quota_memory_bytes},
+    internals::{has_implicit_leases, has_quotas, lease_usage, quota_memory_bytes},
 };
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
@@ -86,6 +86,8 @@ pub(crate) struct SpaceMonitor {
     recent_keyless_leases: Arc<AtomicU64>,
     /// A member is known to run a release without prefix quotas.
     are_prefix_quotas_suspended: Arc<AtomicBool>,
+    /// All members can apply writes that end implicit leases.
+    may_end_implicit_leases: Arc<AtomicBool>,
     allowance: Arc<Mutex<Allowance>>,
     /// The directory of the reserve. A simulated node has none.
     reserve_dir: Arc<OnceLock<PathBuf>>,
@@ -104,6 +106,7 @@ impl SpaceMonitor {
             is_disk_usage_at_quota: Arc::default(),
             recent_keyless_leases: Arc::default(),
             are_prefix_quotas_suspended: Arc::default(),
+            may_end_implicit_leases: Arc::default(),
             allowance: Arc::default(),
             reserve_dir: Arc::default(),
             wal,
@@ -147,6 +150,17 @@ impl SpaceMonitor {
     pub(crate) fn set_prefix_quotas_suspended(&self, is_suspended: bool) {
         self.are_prefix_quotas_suspended
             .store(is_suspended, Ordering::Relaxed);
+    }
+
+    /// Whether keys have implicit leases, and writes may end them.
+    pub(crate) fn ends_implicit_leases(&self) -> bool {
+        self.may_end_implicit_leases.load(Ordering::Relaxed)
+            && self.store.with_state(has_implicit_leases)
+    }
+
+    pub(crate) fn set_may_end_implicit_leases(&self, may_end: bool) {
+        self.may_end_implicit_leases
+            .store(may_end, Ordering::Relaxed);
     }
 
     fn has_no_space_alarm(&self) -> bool {

@@ -82,7 +82,8 @@ fn apply_and_check_outcome(
 ) {
     let mut effects = Effects::default();
     let command = log_command.resolve_command(state);
-    let outcome = log_command.apply_resolved(state, values, &command, &mut effects);
+    let outcome =
+        log_command.apply_resolved(state, values, &command, &mut effects, &mut Vec::new());
     values.0.extend(effects.records);
     let outcome = outcome.expect("every record was kept");
     // `Attempt` is the result of a proposal, in the form that nodes send to each other.

@@ -509,6 +509,17 @@ fn cluster_configs_and_large_copies_match_golden_file() {
             },
         ),
         (
+            "EndingLeases",
+            LogCommand::EndingLeases {
+                command: Command::DeleteRange(kv_core::DeleteRange {
+                    key: "k".into(),
+                    ..kv_core::DeleteRange::default()
+                }),
+                origin: None,
+                has_quotas: true,
+            },
+        ),
+        (
             "CopyLarge",
             LogCommand::CopyLarge {
                 revision: large_revision_sample(),

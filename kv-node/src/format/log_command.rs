@@ -27,6 +27,9 @@ const LARGE_COPY_VERSION: u8 = 3;
 const AMENDMENT_VERSION: u8 = 4;
 /// The frame version of [`LogCommand::RevokeLeases`]. Version 5 is [`WITH_QUOTAS_VERSION`].
 const REVOCATION_VERSION: u8 = 6;
+/// The frame version of [`LogCommand::EndingLeases`]. Its body is a byte that says whether prefix
+/// quotas apply, followed by the body of version 1.
+const ENDING_LEASES_VERSION: u8 = 7;
 
 /// The variant index of [`Caller::User`]. An origin is encoded as such a caller.
 const CALLER_USER_TAG: u8 = 2;
@@ -118,17 +121,49 @@ impl TxnView<'_> {
 /// See [`FormatError`].
 pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatError> {
     let (version, body) = frame::verify_and_split(frame)?;
-    // `WITH_QUOTAS_VERSION` marks a write that prefix quotas apply to, or a change of a quota.
-    if version != WITH_QUOTAS_VERSION {
-        return decode_body(frame, version, body);
+    match version {
+        // `WITH_QUOTAS_VERSION` marks a write that prefix quotas apply to, or a change of a quota.
+        WITH_QUOTAS_VERSION => {
+            let (command, origin) = decode_unmarked(frame, body)?;
+            Ok(LogCommand::WithQuotas { command, origin })
+        }
+        ENDING_LEASES_VERSION => {
+            let (flag, unmarked) = body.split_at(body.len().min(1));
+            let has_quotas = frame::deserialize(flag)?;
+            let (command, origin) = decode_unmarked(frame, unmarked)?;
+            Ok(LogCommand::EndingLeases {
+                command,
+                origin,
+                has_quotas,
+            })
+        }
+        _ => decode_body(frame, version, body),
     }
+}
 
-    let (command, origin) = match decode_body(frame, PLAIN_VERSION, body)? {
-        LogCommand::Write { command, origin } => (command, Some(origin)),
-        LogCommand::Plain(command) => (command, None),
+/// Reads a body of version 1.
+fn decode_unmarked<'a>(
+    frame: &Bytes,
+    body: &'a [u8],
+) -> Result<(Command, Option<Origin<'a>>), FormatError> {
+    match decode_body(frame, PLAIN_VERSION, body)? {
+        LogCommand::Write { command, origin } => Ok((command, Some(origin))),
+        LogCommand::Plain(command) => Ok((command, None)),
         _ => unreachable!("version 1 has no other commands"),
-    };
-    Ok(LogCommand::WithQuotas { command, origin })
+    }
+}
+
+/// Turns an encoded [`Command`] into an encoded [`LogCommand::EndingLeases`].
+///
+/// # Errors
+/// If the frame is damaged, or contains something else.
+pub(crate) fn mark_ending_leases(frame: &[u8], has_quotas: bool) -> Result<Bytes, FormatError> {
+    match frame::verify_and_split(frame)? {
+        (PLAIN_VERSION, body) => {
+            frame::encode_with_suffix(ENDING_LEASES_VERSION, &has_quotas, body)
+        }
+        (version, _) => Err(FormatError::UnknownVersion(version)),
+    }
 }
 
 /// Turns an encoded [`Command`] into an encoded [`LogCommand::WithQuotas`].
@@ -236,13 +271,13 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
             )
         }
         LogCommand::WithQuotas { command, origin } => {
-            let command = command.clone();
-            let unmarked = match *origin {
-                Some(origin) => LogCommand::Write { command, origin },
-                None => LogCommand::Plain(command),
-            };
-            mark_with_quotas(&encode_command(&unmarked)?)
+            mark_with_quotas(&encode_unmarked(command, *origin)?)
         }
+        LogCommand::EndingLeases {
+            command,
+            origin,
+            has_quotas,
+        } => mark_ending_leases(&encode_unmarked(command, *origin)?, *has_quotas),
         LogCommand::RevokeLeases {
             command,
             key_revision_max,
@@ -257,6 +292,14 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
             command,
         }) => frame::encode(AMENDMENT_VERSION, &(expected, cluster_config, command)),
     }
+}
+
+fn encode_unmarked(command: &Command, origin: Option<Origin<'_>>) -> Result<Bytes, FormatError> {
+    let command = command.clone();
+    encode_command(&match origin {
+        Some(origin) => LogCommand::Write { command, origin },
+        None => LogCommand::Plain(command),
+    })
 }
 
 #[cfg(test)]

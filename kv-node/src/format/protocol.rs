@@ -32,6 +32,8 @@ pub(crate) enum Feature {
     PrefixQuotas,
     /// One log entry revokes many leases, before they expire.
     BulkRevocation,
+    /// A write ends the implicit leases that it takes from their keys.
+    OwnLeases,
 }
 
 impl Feature {
@@ -44,6 +46,7 @@ impl Feature {
             | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
             Feature::TokenSalt | Feature::PrefixQuotas | Feature::BulkRevocation => 4,
+            Feature::OwnLeases => 5,
         }
     }
 
@@ -56,6 +59,7 @@ impl Feature {
             LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::ClusterConfig),
             LogCommand::WithQuotas { .. } => Some(Feature::PrefixQuotas),
             LogCommand::RevokeLeases { .. } => Some(Feature::BulkRevocation),
+            LogCommand::EndingLeases { .. } => Some(Feature::OwnLeases),
         }
     }
 }

@@ -61,8 +61,8 @@ impl Node {
             (grants.total(), grants.counts_for(&grantor))
         });
 
-        // A lease is replaced when the next put with a TTL moves its key to a new one. The leader
-        // revokes those soon if all members support that, so they do not count.
+        // Replaced leases remain in a cluster that is compatible with 0.1.5. The leader revokes
+        // them soon, so they do not count.
         let revokes_replaced = self.may_use(Feature::BulkRevocation);
         let count_towards_limit = |leases: LeaseCounts| {
             leases.without_keys - if revokes_replaced { leases.replaced } else { 0 }

@@ -49,6 +49,11 @@ impl LeaseMetrics {
         }
     }
 
+    /// Counts implicit leases that have ended with a write of their keys.
+    pub(crate) fn record_ended_by_writes(&self, leases: u64) {
+        self.revoked.increment(leases);
+    }
+
     /// Counts the outcomes of applied commands.
     pub(crate) fn record_outcomes<'a, 'b: 'a>(
         &self,

@@ -24,7 +24,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 38] = [
+pub const MISTAKES: [Mistake; 40] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -214,6 +214,16 @@ pub const MISTAKES: [Mistake; 38] = [
         "quota-ignores-compaction",
         "a prefix quota keeps counting compacted writes until the node restarts",
         "ZOOKEEPER-1097, nats-server #7607",
+    ),
+    mistake(
+        "replaced-lease-counts-as-expired",
+        "an undo or revert deletes a key whose implicit lease was ended by a later write",
+        "Quorate at release 0.1.5",
+    ),
+    mistake(
+        "own-lease-outlives-its-key",
+        "a write that takes a key from its implicit lease does not end that lease",
+        "Quorate at release 0.1.5",
     ),
 ];
 

@@ -43,6 +43,31 @@ async fn concurrent_refreshes_leave_one_lease() {
 }
 
 #[tokio::test]
+async fn a_deletion_ends_the_lease_of_a_key_and_its_undo_grants_it_again() {
+    let cluster = Launcher::new(3).start().await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let client = &cluster.client_of([follower]);
+    let run = |line: &str| client_command(&cluster.members[follower].client_url, line).run();
+    // Quotas need the newest protocol of 0.1.5, so the members now know each other's releases.
+    run("quota set app/ --keys 10").assert_success();
+
+    let request = put_request("app/session", "alive");
+    let (written, lease) = client.put_with_ttl(request, LEASE_TTL_S).await.unwrap();
+    run("del app/ --prefix").assert_success();
+    assert_eq!(lease_count(client).await, 0);
+
+    let deletion = written.header.unwrap().revision + 1;
+    run(&format!("undo {deletion} --yes")).assert_success();
+    let restored = run(&format!("lease timetolive {lease:x} --keys")).assert_success();
+    assert!(restored.contains("TTL(3600s)"), "{restored}");
+    assert!(restored.contains("[app/session]"), "{restored}");
+
+    // The recorded TTLs are not shown as a part of the author.
+    let history = run("history app/session -w json").assert_success();
+    assert!(!history.contains("ttl"), "{history}");
+}
+
+#[tokio::test]
 async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     let cluster = Launcher::new(3)
         .flags(["--quota-backend-bytes=4194304"])

@@ -1,7 +1,7 @@
 //! The counts of leases, the detection of replaced ones, and their revocation in bulk.
 //!
-//! An *implicit* lease is granted for a single put with a TTL. It is *replaced* when the next such
-//! put of the key leaves it without keys.
+//! An *implicit* lease is granted for a single put with a TTL, and ends with the next write of the
+//! key. In a log of release 0.1.5, the next such put leaves it without keys instead, as *replaced*.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +9,9 @@ use kv_core::internals::{
     GRANTORS_MAX, Grantor, LogCommand, implicit_lease_id, lease_grants, lease_usage,
     quota_memory_bytes,
 };
-use kv_core::{Caller, Command, Effects, LeaseExpire, LeaseGrant, Put, State};
+use kv_core::{
+    Caller, Command, DeleteRange, Effects, LeaseExpire, LeaseGrant, Op, Put, State, Txn,
+};
 
 use crate::memory_store::MemoryStore;
 
@@ -25,7 +27,13 @@ impl Fixture {
     fn apply(&mut self, entry: &LogCommand<'_>) {
         let command = entry.command().expect("the entry has a command");
         let mut effects = Effects::default();
-        let outcome = entry.apply_resolved(&mut self.state, &self.store, command, &mut effects);
+        let outcome = entry.apply_resolved(
+            &mut self.state,
+            &self.store,
+            command,
+            &mut effects,
+            &mut Vec::new(),
+        );
 
         self.store.save_effects(effects);
         outcome.expect("no read fails").result.expect("it is valid");
@@ -86,6 +94,57 @@ fn only_an_empty_implicit_lease_counts_as_replaced() {
     fixture.put("late", replaced);
     assert_eq!(lease_grants(&fixture.state).replaced().count(), 0);
     assert_eq!(lease_grants(&fixture.state).total().replaced, 0);
+}
+
+#[test]
+fn a_write_ends_the_implicit_lease_only_if_its_entry_says_so() {
+    let explicit = 7;
+    let [old, new] = [1, 2].map(|nonce| implicit_lease_id(b"k", nonce));
+    let put = |lease| Put {
+        key: "k".into(),
+        lease,
+        ..Put::default()
+    };
+    let delete = DeleteRange {
+        key: "k".into(),
+        ..DeleteRange::default()
+    };
+    let in_txn = Txn {
+        success: vec![Op::DeleteRange(delete.clone())],
+        ..Txn::default()
+    };
+
+    // The lease of the key, a write, and whether that ends the lease.
+    for (lease, write, ends_lease) in [
+        (old, Command::Put(put(new)), true),
+        (old, Command::Put(put(explicit)), true),
+        (old, Command::Put(put(0)), true),
+        (old, Command::DeleteRange(delete.clone()), true),
+        (old, Command::Txn(in_txn), true),
+        (old, Command::Put(put(old)), false),
+        (explicit, Command::DeleteRange(delete), false),
+    ] {
+        let command = write.sent(Caller::Anonymous, 0, "10.0.0.1".into());
+        let released = LogCommand::Plain(command.clone());
+        let ending = LogCommand::EndingLeases {
+            command,
+            origin: None,
+            has_quotas: false,
+        };
+
+        for (entry, ends_lease) in [(released, false), (ending, ends_lease)] {
+            let mut fixture = Fixture::default();
+            for id in [explicit, old, new] {
+                fixture.grant(id, NO_ADDRESS);
+            }
+            fixture.put("k", lease);
+
+            fixture.apply(&entry);
+            let mut expected = vec![explicit, old, new];
+            expected.retain(|id| *id != lease || !ends_lease);
+            assert!(fixture.state.leases().eq(expected), "{entry:?}");
+        }
+    }
 }
 
 #[test]

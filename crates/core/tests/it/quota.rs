@@ -32,7 +32,13 @@ impl Fixture {
             origin: None,
         };
         let mut effects = Effects::default();
-        let outcome = entry.apply_resolved(&mut self.state, &self.store, command, &mut effects);
+        let outcome = entry.apply_resolved(
+            &mut self.state,
+            &self.store,
+            command,
+            &mut effects,
+            &mut Vec::new(),
+        );
 
         self.store.save_effects(effects);
         outcome.expect("no read fails")

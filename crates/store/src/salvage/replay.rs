@@ -155,7 +155,7 @@ impl Salvage {
 
         let mut dependencies =
             CommandDependencies::from_command(command, self.state.auth().is_enabled());
-        if let LogCommand::WithQuotas { .. } | LogCommand::RevokeLeases { .. } = log_command {
+        if log_command.has_quotas() || matches!(log_command, LogCommand::RevokeLeases { .. }) {
             // Whether a write stays within a prefix quota depends on all other keys with that
             // prefix. Whether `RevokeLeases` revokes a lease depends on the keys attached to it.
             dependencies.require(RequiredState::Keys);
@@ -196,28 +196,12 @@ impl Salvage {
         command: &Command,
         required: RequiredState,
     ) -> Result<Vec<(Revision, Record)>> {
-        // The author is determined before the command runs, and recorded by `finish` below.
-        let attribution = self.state.attribute(command);
-        let previous_revision = self.state.revision();
         let mut effects = Effects::default();
-        let outcome = if required == RequiredState::Values {
-            log_command.apply_resolved(&mut self.state, &self.sources, command, &mut effects)?
+        let (state, authors) = (&mut self.state, &mut self.authors);
+        if required == RequiredState::Values {
+            log_command.apply_resolved(state, &self.sources, command, &mut effects, authors)?;
         } else {
-            log_command.apply_resolved(&mut self.state, &EmptyValues, command, &mut effects)?
-        };
-
-        // Revisions that a standby copies from another cluster bring their authors. For others, the
-        // origin says when and from where the command was sent.
-        if let Some(authors) = log_command.copied_authors() {
-            let written = previous_revision + 1..=outcome.revision;
-            self.authors.extend(
-                authors
-                    .iter()
-                    .filter(|authorship| written.contains(&authorship.revision))
-                    .cloned(),
-            );
-        } else if let Some(origin) = log_command.origin() {
-            attribution.finish(origin, &outcome, &mut self.authors);
+            log_command.apply_resolved(state, &EmptyValues, command, &mut effects, authors)?;
         }
         Ok(effects.records)
     }

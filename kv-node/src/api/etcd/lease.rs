@@ -61,8 +61,8 @@ pub(in crate::api) async fn grant_lease(
     propose_grant(session, choice, ttl_s).await
 }
 
-/// Grants an implicit lease, which serves a single put of `key`, and returns its ID. The leader
-/// revokes it once a later put has attached the key to a new implicit lease.
+/// Grants an implicit lease, which serves a single put of `key`, and returns its ID. It ends
+/// with the write that takes the key from it.
 pub(in crate::api) async fn grant_implicit_lease(
     session: &Session,
     key: &[u8],

@@ -7,7 +7,7 @@
 //! A rewrite is an undo, a revert or an import. A large one takes several revisions, its parts,
 //! which have the same `part_of`. A revision's author is the user and address that wrote it.
 
-use kv_core::{Author, Authorship};
+use kv_core::{Author, Authorship, internals::EndedLeases};
 use kv_proto::history::Mark;
 use kv_store::Store;
 
@@ -40,7 +40,8 @@ pub(super) fn address_suffix(rewrite: &Rewrite, options: &Options) -> String {
 
 /// Splits the stored address of an author into the network address and the mark, if any.
 pub(in crate::api) fn split_address(stored: &str) -> (&str, Option<Mark>) {
-    let mut fields = stored.split(';');
+    let (marked_address, _) = EndedLeases::split_address(stored);
+    let mut fields = marked_address.split(';');
     let address = fields.next().unwrap_or_default();
     let mut fields = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
 

@@ -12,11 +12,13 @@
 //! that still differ. So any node can continue, and a part whose outcome is unknown can be sent
 //! again.
 //!
-//! `select` finds the keys in the index, `plan` determines their target state, `draft` builds the
-//! transaction, and `report` builds the response.
+//! `select` finds the keys in the index, `plan` determines their target state, `implicit_lease`
+//! chooses the leases of keys with a TTL, `draft` builds the transaction, and `report` builds the
+//! response.
 
 mod draft;
 mod error;
+mod implicit_lease;
 pub(super) mod mark;
 mod plan;
 mod report;
@@ -24,13 +26,16 @@ mod request;
 mod select;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod ttl_tests;
 pub(super) mod upload;
 
-use kv_core::{Error, Request, Response};
+use futures::{StreamExt, TryStreamExt};
+use kv_core::{Command, Error, LeaseGrant, Request, Response};
 use kv_proto::rewrite::Report;
 use tokio::time::Instant;
 
-use self::{error::RewriteError, plan::RewritePlan};
+use self::{error::RewriteError, implicit_lease::RestoredLease, plan::RewritePlan};
 pub(super) use self::{
     error::too_large,
     report::{REPORTED_KEYS_MAX, describe_values, excerpt},
@@ -45,6 +50,8 @@ use crate::format::protocol::Feature;
 
 /// Maximum number of attempts at a rewrite that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 10;
+/// How many leases one rewrite grants at the same time.
+const CONCURRENT_GRANTS_MAX: usize = 256;
 
 /// Runs a rewrite with the permissions of the caller. A `Problem` is an HTTP error response.
 pub(super) async fn run(
@@ -71,6 +78,7 @@ pub(super) async fn run(
             .map_err(|error| log_rejection(session, purpose, Problem::from(error)))?;
         let RewritePlan {
             txn,
+            grants,
             mut report,
             latest_write,
         } = plan;
@@ -86,6 +94,7 @@ pub(super) async fn run(
 
         let has_changes = report.changed() > 0;
         if !options.dry_run && has_changes {
+            Box::pin(grant_again(session, grants)).await?;
             match session
                 .propose_as_caller(session.caller().await?, Some(purpose), txn)
                 .await
@@ -123,6 +132,28 @@ pub(super) async fn run(
     Err(RewriteError::RetriesExhausted(conflicting_key).into())
 }
 
+/// Grants leases that writes have ended. If the rewrite then fails, the next attempt uses them, or
+/// they run out. The limit on leases without keys does not apply, because they are about to get
+/// their keys.
+async fn grant_again(session: &Session, leases: Vec<RestoredLease>) -> Result<(), ApiError> {
+    let grants = futures::stream::iter(leases).map(|lease| async move {
+        let grant = LeaseGrant {
+            id: lease.id,
+            ttl_s: lease.ttl_s,
+            // Set by the leader.
+            now_ms: 0,
+        };
+        match session.propose(Command::LeaseGrant(grant)).await {
+            Ok(_) | Err(ApiError::Refused(Error::LeaseExists)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    });
+    grants
+        .buffer_unordered(CONCURRENT_GRANTS_MAX)
+        .try_collect()
+        .await
+}
+
 /// Writes an audit log line for a rewrite that was rejected before it was proposed.
 fn log_rejection(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
     let api_error = None;
@@ -153,10 +184,18 @@ async fn prepare(
 
     let caller = session.caller().await?;
     let store = session.node().store();
+    let now_ms = session.node().unix_ms();
     session
         // Planning may read many keys, so it waits for this client's turn among such reads.
         .run_scan(|| {
-            let plan = plan::plan(store, &caller, rewrite, options, first_attempt_revision)?;
+            let plan = plan::plan(
+                store,
+                &caller,
+                rewrite,
+                options,
+                first_attempt_revision,
+                now_ms,
+            )?;
             // The state machine checks this too, but a dry run never gets there.
             store.authorize(&caller, Request::Command(&plan.txn))?;
             Ok(plan)

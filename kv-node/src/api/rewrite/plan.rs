@@ -6,13 +6,17 @@
 //! the selected keys that its file lacks.
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::KeyWrites};
+use kv_core::{
+    Caller, Command, Error, KeyValue, Put, Revision,
+    internals::{KeyWrites, ValueLocation, is_implicit_lease},
+};
 use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
 
 use super::{
     draft::{KeyGuard, TxnBuilder, WrittenKey},
     error::RewriteError,
+    implicit_lease::{LeaseHistory, LeasedPut, RestoredLease},
     mark,
     report::{Action, KeyChange, ReportBuilder},
     request::{ConflictPolicy, Options, Rewrite},
@@ -24,6 +28,8 @@ use crate::api::errors::ApiError;
 #[derive(Debug)]
 pub(super) struct RewritePlan {
     pub(super) txn: Command,
+    /// The leases to grant again before the transaction, which attaches keys to them.
+    pub(super) grants: Vec<RestoredLease>,
     pub(super) report: Report,
     /// Of the keys that the transaction depends on, the one that was written last, with its
     /// revision.
@@ -31,13 +37,14 @@ pub(super) struct RewritePlan {
 }
 
 /// Compares the keys, as they are now, with what they should become. `first_attempt_revision` is
-/// set on a retry after a conflict.
+/// set on a retry after a conflict. `now_ms` is the time in milliseconds since 1970.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
     rewrite: &Rewrite,
     options: &Options,
     first_attempt_revision: Option<i64>,
+    now_ms: u64,
 ) -> Result<RewritePlan, RewriteError> {
     let current_revision = store.revision();
     let finder = CandidateFinder {
@@ -57,6 +64,8 @@ pub(super) fn plan(
             current_revision,
         ),
         reporter: ReportBuilder::new(current_revision, options.listed_keys_max),
+        lease_history: LeaseHistory::new(store, current_revision, now_ms),
+        grants: Vec::new(),
     };
 
     planner.run(&finder).map_err(|error| match error {
@@ -92,7 +101,12 @@ enum TargetState {
     Value {
         value: Bytes,
         lease: i64,
+        /// The lease, if it has to be granted again.
+        grant: Option<RestoredLease>,
     },
+    /// The lease of the target value has ended, but the key has been written with a TTL again. It
+    /// stays as it is, because it belongs to a running application, and expires without that.
+    ExpiredButRefreshed,
     /// An import leaves the key as it is, because it has a lease. Pruning skips such keys.
     SkippedLeased,
 }
@@ -105,6 +119,8 @@ struct Planner<'a> {
     first_attempt_revision: i64,
     builder: TxnBuilder,
     reporter: ReportBuilder,
+    lease_history: LeaseHistory<'a>,
+    grants: Vec<RestoredLease>,
 }
 
 impl Planner<'_> {
@@ -137,7 +153,7 @@ impl Planner<'_> {
                 .current
                 .and_then(|_| current_values.next())
                 .transpose()?;
-            let target = self.target_state(candidate, earlier, current.as_ref());
+            let target = self.target_state(candidate, earlier, current.as_ref())?;
             self.plan_key(candidate, current, target)?;
         }
 
@@ -152,6 +168,7 @@ impl Planner<'_> {
         let (txn, latest_write) = self.builder.finish()?;
         Ok(RewritePlan {
             txn: Command::Txn(txn),
+            grants: self.grants,
             report,
             latest_write,
         })
@@ -172,31 +189,67 @@ impl Planner<'_> {
 
     /// `earlier` and `current` are the values that [`values_to_read`] has asked for.
     fn target_state(
-        &self,
+        &mut self,
         candidate: &Candidate<'_>,
         earlier: Option<KeyValue>,
         current: Option<&KeyValue>,
-    ) -> TargetState {
+    ) -> Result<TargetState, RewriteError> {
         let current_lease = current.map_or(0, |kv| kv.lease);
         let (value, lease) = match (candidate.source, earlier) {
-            (ValueSource::Earlier(None), _) => return TargetState::Absent,
+            (ValueSource::Earlier(None), _) => return Ok(TargetState::Absent),
             // The earlier value was not read, because it is still the current one.
-            (ValueSource::Earlier(Some(_)), None) => return TargetState::Unchanged,
+            (ValueSource::Earlier(Some(_)), None) => return Ok(TargetState::Unchanged),
             (ValueSource::Earlier(_), Some(kv)) => (kv.value, kv.lease),
             (ValueSource::Imported(entry), _) => {
                 (entry.value.clone(), entry.lease.unwrap_or(current_lease))
             }
-            (ValueSource::Pruned, _) if current_lease == 0 => return TargetState::Absent,
-            (ValueSource::Pruned, _) => return TargetState::SkippedLeased,
+            (ValueSource::Pruned, _) if current_lease == 0 => return Ok(TargetState::Absent),
+            (ValueSource::Pruned, _) => return Ok(TargetState::SkippedLeased),
         };
 
-        let has_lease_ended = self.has_lease_ended(lease);
-        match (has_lease_ended, candidate.source) {
-            (false, _) => TargetState::Value { value, lease },
+        let key = &candidate.key;
+        let implicit_put = self.put_with_implicit_lease(candidate, lease)?;
+        let restored = match implicit_put {
+            Some(put) => {
+                let restored = self.lease_history.lease_to_restore(key, put)?;
+                restored.map(|lease| (lease.id, lease.needs_grant.then_some(lease)))
+            }
+            None => (!self.has_lease_ended(lease)).then_some((lease, None)),
+        };
+
+        let is_refreshed = implicit_put.is_some() && is_implicit_lease(current_lease, key);
+        Ok(match (restored, candidate.source) {
+            (Some((lease, grant)), _) => TargetState::Value {
+                value,
+                lease,
+                grant,
+            },
             // An imported key whose lease has ended counts as missing from the file. So, as in
             // pruning, the existing key stays if it has a lease.
-            (true, ValueSource::Imported(_)) if current_lease != 0 => TargetState::SkippedLeased,
-            (true, _) => TargetState::Expired,
+            (None, ValueSource::Imported(_)) if current_lease != 0 => TargetState::SkippedLeased,
+            (None, _) if is_refreshed => TargetState::ExpiredButRefreshed,
+            (None, _) => TargetState::Expired,
+        })
+    }
+
+    /// The put that gave the key the lease of its target value, if that is an implicit lease and
+    /// the history has the put.
+    fn put_with_implicit_lease(
+        &self,
+        candidate: &Candidate<'_>,
+        lease: i64,
+    ) -> Result<Option<LeasedPut>, RewriteError> {
+        // A deliberate bug that test builds can enable, to prove that the tests detect it.
+        test_only_bug!("replaced-lease-counts-as-expired" => return Ok(None));
+
+        if !is_implicit_lease(lease, &candidate.key) {
+            return Ok(None);
+        }
+        match candidate.source {
+            ValueSource::Earlier(Some(ValueLocation { at, .. })) => {
+                Ok(Some(LeasedPut { at, lease }))
+            }
+            _ => self.lease_history.find_put(&candidate.key, lease),
         }
     }
 
@@ -212,9 +265,11 @@ impl Planner<'_> {
         target: TargetState,
     ) -> Result<(), RewriteError> {
         let is_at_target = match &target {
-            TargetState::Unchanged | TargetState::SkippedLeased => true,
+            TargetState::Unchanged
+            | TargetState::SkippedLeased
+            | TargetState::ExpiredButRefreshed => true,
             TargetState::Absent | TargetState::Expired => candidate.current.is_none(),
-            TargetState::Value { value, lease } => current
+            TargetState::Value { value, lease, .. } => current
                 .as_ref()
                 .is_some_and(|kv| kv.value == value && kv.lease == *lease),
         };
@@ -230,7 +285,10 @@ impl Planner<'_> {
         };
 
         if is_at_target {
-            if matches!(target, TargetState::Expired) {
+            if matches!(
+                target,
+                TargetState::Expired | TargetState::ExpiredButRefreshed
+            ) {
                 self.reporter.add(KeyChange {
                     conflict_revision: None,
                     ..key_change(Action::SkipExpired, None)
@@ -247,7 +305,12 @@ impl Planner<'_> {
 
         self.builder.add_guard(candidate, KeyGuard::Revision)?;
         let key = candidate.key.clone();
-        let TargetState::Value { value, lease } = target else {
+        let TargetState::Value {
+            value,
+            lease,
+            grant,
+        } = target
+        else {
             self.reporter.add(key_change(Action::Delete, None));
             return self.builder.delete(key);
         };
@@ -258,6 +321,7 @@ impl Planner<'_> {
             Action::Create
         };
         self.reporter.add(key_change(action, Some(value.clone())));
+        self.grants.extend(grant);
         self.builder.put(Put {
             key,
             value,
@@ -269,7 +333,7 @@ impl Planner<'_> {
     /// The conflict policy for a key that was written after the revision to undo. `None` if the key
     /// has no such conflict, or the rewrite is not an undo.
     fn conflict_policy(
-        &self,
+        &mut self,
         candidate: &Candidate<'_>,
     ) -> Result<Option<ConflictPolicy>, RewriteError> {
         let &Rewrite::Undo {
@@ -291,9 +355,9 @@ impl Planner<'_> {
     }
 
     /// Whether the only write to a key since `revision` is a deletion, and the lease that the key
-    /// had at that revision has ended.
+    /// had at that revision has ended, other than by that deletion.
     fn is_deleted_by_lease_since(
-        &self,
+        &mut self,
         candidate: &Candidate<'_>,
         revision: i64,
     ) -> Result<bool, RewriteError> {
@@ -305,11 +369,19 @@ impl Planner<'_> {
                 .value_at(revision)
                 .filter(|_| later_writes == 1 && candidate.current.is_none())
         });
-        let deleted_put = deleted_value
-            .map(|stored| self.store.put_at(stored.at))
-            .transpose()?
-            .flatten();
-        Ok(deleted_put.is_some_and(|kv| self.has_lease_ended(kv.lease)))
+        let Some(ValueLocation { at, .. }) = deleted_value else {
+            return Ok(false);
+        };
+        let deleted_put = self.store.put_at(at)?;
+        let Some(KeyValue { lease, .. }) = deleted_put.filter(|kv| self.has_lease_ended(kv.lease))
+        else {
+            return Ok(false);
+        };
+
+        let put = LeasedPut { at, lease };
+        Ok(!self
+            .lease_history
+            .is_ended_by_next_write(&candidate.key, put)?)
     }
 
     /// Fails if the key has changed since the revision to undo and `on_conflict` forbids that, or
@@ -377,6 +449,9 @@ impl Planner<'_> {
         match (target, current) {
             _ if accepts_concurrent_writes => KeyGuard::None,
             (TargetState::SkippedLeased, _) => KeyGuard::Leased,
+            // Each refresh of a key with a TTL changes its revision and its lease. With many such
+            // keys, no attempt would succeed.
+            _ if self.lease_history.current(&candidate.key).is_some() => KeyGuard::Leased,
             // Comparing values makes every member read them, so do it only for keys that were
             // written since the earlier attempt.
             (_, Some(kv)) if candidate.last_write_revision > self.first_attempt_revision => {

@@ -29,6 +29,9 @@ const CURRENT: i64 = 0;
 /// The `first_attempt_revision` of a plan that is not a retry.
 const NOT_A_RETRY: Option<i64> = None;
 
+/// The time of a plan. It matters only for keys with a TTL.
+const NOW_MS: u64 = 0;
+
 /// Applies a command as the next log entry; `None` if the store refuses it.
 fn apply(store: &Store, command: Command) -> Option<Response> {
     let index = store.applied().map_or(1, |point| point.index + 1);
@@ -71,6 +74,7 @@ fn plan_rewrite(
         rewrite,
         options,
         first_attempt_revision,
+        NOW_MS,
     )
 }
 

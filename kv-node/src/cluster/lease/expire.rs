@@ -4,8 +4,9 @@
 //! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
 //! its quorum, first restarts all leases with their full TTL, as in etcd.
 //!
-//! A put with a TTL gets a lease of its own. The next such put of the key leaves that lease without
-//! keys, and the leader then revokes it as *replaced*.
+//! A put with a TTL gets an implicit lease, which the next write of the key ends. A cluster that
+//! stays compatible with release 0.1.5 cannot use such writes. There, the next put with a TTL
+//! leaves the lease without keys, and the leader revokes it as *replaced*, as that release does.
 //!
 //! The ledger is the leader's in-memory record of renewals and pending expiries in its term.
 

@@ -223,6 +223,7 @@ fn check_command_frame(frame: &[u8]) -> bool {
         LogCommand::Copy { .. }
         | LogCommand::CopyLarge { .. }
         | LogCommand::Amend(_)
+        | LogCommand::EndingLeases { .. }
         | LogCommand::RevokeLeases { .. } => assert_eq!(reference, None),
     }
 

@@ -13,7 +13,7 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{
     Outcome, Record, Revision, Source, State,
-    internals::{LogCommand, Role, role},
+    internals::{LogCommand, Role, lease_grants, role},
 };
 use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
 use kv_wal::Wal;
@@ -264,6 +264,11 @@ impl StateMachine {
         }
     }
 
+    fn leases_ended_by_writes(&self) -> u64 {
+        self.store
+            .with_state(|state| lease_grants(state).ended_by_writes())
+    }
+
     fn applied_term(&self) -> u64 {
         self.point
             .last_applied
@@ -342,6 +347,7 @@ impl StateMachine {
             self.set_cluster_config(&self.point.cluster_config)?;
         }
 
+        let ended_before = self.leases_ended_by_writes();
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
@@ -359,6 +365,8 @@ impl StateMachine {
         let mut commands = entries.iter().flat_map(|(_, command)| command);
         self.lease_metrics
             .record_outcomes(commands.clone(), &outcomes);
+        self.lease_metrics
+            .record_ended_by_writes(self.leases_ended_by_writes().saturating_sub(ended_before));
         self.operation_metrics.record_outcomes(&outcomes);
 
         // A watch must learn that it has lost a permission before it gets any later event.

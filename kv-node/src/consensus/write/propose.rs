@@ -340,21 +340,32 @@ impl Proposer {
         Proposal::new(&command).ok()
     }
 
-    /// Marks a proposal if it changes a prefix quota, or must be checked against them. A cluster
-    /// without quotas thus keeps writing entries that earlier releases can read.
-    fn mark_with_quotas(&self, proposal: Proposal, command: Option<&Command>) -> Proposal {
+    /// Marks a proposal with the rules that apply to it, see [`LogCommand`]. A cluster without
+    /// quotas and implicit leases thus keeps writing entries that earlier releases can read.
+    fn mark_with_rules(&self, proposal: Proposal, command: Option<&Command>) -> Proposal {
         // `bare` is the command without its caller and origin.
-        let needs_mark = command.is_some_and(|command| match command.bare() {
-            Command::Put(_) | Command::Txn(_) => self.space.enforces_prefix_quotas(),
-            other => QuotaChange::from_command(other).is_some(),
-        });
-        if !needs_mark {
-            return proposal;
+        let (has_quotas, writes_keys) = match command.map(Command::bare) {
+            Some(Command::Put(_) | Command::Txn(_)) => (self.space.enforces_prefix_quotas(), true),
+            Some(Command::DeleteRange(_)) => (false, true),
+            Some(other) => (QuotaChange::from_command(other).is_some(), false),
+            None => (false, false),
+        };
+
+        let to_proposal = |encoded: Result<Bytes, format::FormatError>| Proposal {
+            encoded: encoded.expect("the proposal is the encoding of the command"),
+        };
+        if writes_keys && self.space.ends_implicit_leases() {
+            let marked = to_proposal(format::mark_ending_leases(&proposal.encoded, has_quotas));
+            // This mark takes a byte.
+            if marked.fits_in_log_entry() {
+                return marked;
+            }
         }
 
-        let encoded = format::mark_with_quotas(&proposal.encoded);
-        Proposal {
-            encoded: encoded.expect("the proposal is the encoding of the command"),
+        if has_quotas {
+            to_proposal(format::mark_with_quotas(&proposal.encoded))
+        } else {
+            proposal
         }
     }
 
@@ -368,7 +379,7 @@ impl Proposer {
     ) -> Result<EntryOutcome, SubmitError> {
         let needs_cluster_time = command.is_some_and(Command::is_stamped);
         if !needs_cluster_time {
-            let proposal = self.mark_with_quotas(proposal, command);
+            let proposal = self.mark_with_rules(proposal, command);
             return self.submitter.submit(proposal).await;
         }
 
@@ -431,10 +442,11 @@ impl Proposer {
                 // cannot encode such commands again.
                 LogCommand::Amend(_) | LogCommand::RevokeLeases { .. } => (None, None),
                 // Only the leader proposes data that is replicated from another cluster.
-                // Likewise, only the leader decides whether quotas apply.
+                // Likewise, only the leader decides which rules apply to a write.
                 LogCommand::Copy { .. }
                 | LogCommand::CopyLarge { .. }
-                | LogCommand::WithQuotas { .. } => {
+                | LogCommand::WithQuotas { .. }
+                | LogCommand::EndingLeases { .. } => {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };
