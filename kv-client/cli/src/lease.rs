@@ -86,7 +86,8 @@ pub(crate) enum LeaseAction {
 }
 
 const PRUNE_HELP: &str = "\
-Needs the root role. A lease is kept if it is renewed, or one of its keys is written, after the preview. \
+Needs the root role. Unless you pass --idle-for, only leases whose renewal is overdue are selected. \
+A lease is kept if it is renewed, or one of its keys is written, after the preview. \
 A member does not know who granted the leases from before its last restart, so --granted-by can miss them.";
 
 /// Puts the fields of the header next to the others, as etcdctl does in responses about leases.

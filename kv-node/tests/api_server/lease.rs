@@ -371,3 +371,38 @@ async fn pruning_can_spare_leases_that_are_not_yet_due_for_renewal() {
     }
     server.stop().await;
 }
+
+#[tokio::test]
+async fn pruning_spares_leases_that_are_renewed_after_half_of_their_ttl_or_after_the_preview() {
+    let (server, clock) = TestServer::start_with_manual_clock().await;
+    let prune = async |body: serde_json::Value| {
+        let response = server.request("POST", "/v1/leases/prune", &[], body.to_string());
+        response.await.json()
+    };
+    let (leaked, late, punctual) = (1, 2, 3);
+    grant(&mut server.lease(), leaked, 600).await.unwrap();
+    grant(&mut server.lease(), late, 600).await.unwrap();
+    grant(&mut server.lease(), punctual, 800).await.unwrap();
+    // The first renewal of `punctual` was due a second ago, and may be on its way.
+    clock.advance(Duration::from_secs(401));
+
+    let preview = prune(serde_json::json!({"idle_for_half_ttl": true})).await;
+    assert_eq!(preview["ids"], serde_json::json!([leaked, late]));
+    assert_eq!(preview["not_overdue"], 0);
+    assert_eq!(preview["recent_by_ttl"], serde_json::json!({"800": 1}));
+
+    let wider_preview = prune(serde_json::json!({"ttl_s": 800})).await;
+    assert_eq!(wider_preview["ids"], serde_json::json!([punctual]));
+    assert_eq!(wider_preview["not_overdue"], 1);
+
+    let body = serde_json::json!({"ID": late}).to_string();
+    let renewal = server
+        .request("POST", "/v3/lease/keepalive", &[], body)
+        .await;
+    assert_eq!(renewal.json()["result"]["TTL"], "600");
+
+    let ids = [leaked, late, punctual];
+    let report = prune(serde_json::json!({"idle_for_half_ttl": true, "revoke": ids})).await;
+    assert_eq!(report["ids"], serde_json::json!([leaked]));
+    server.stop().await;
+}

@@ -24,7 +24,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 40] = [
+pub const MISTAKES: [Mistake; 41] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -124,6 +124,11 @@ pub const MISTAKES: [Mistake; 40] = [
         "lease-renewed-while-expiring",
         "a leader renews a lease in memory although its expiry is on the way to the log",
         "etcd #14758",
+    ),
+    mistake(
+        "prune-ignores-renewal-schedule",
+        "`lease prune` selects leases whose renewal is not overdue",
+        "Quorate at release 0.1.5",
     ),
     mistake(
         "lock-not-waited-for",

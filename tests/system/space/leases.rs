@@ -108,9 +108,13 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     // None has been idle for an hour.
     let output = prune("--idle-for 1h --yes").assert_success();
     assert!(output.contains("keeping 1025"), "{output}");
-    assert_eq!(
-        prune("--idle-for 0 --granted-by app --dry-run").assert_success(),
-        "found 1 unused leases with 0 keys\n  1 granted by user \"app\"\n"
+    let output = prune("--idle-for 0 --granted-by app --dry-run").assert_success();
+    assert!(
+        output.starts_with(
+            "found 1 leases with 0 keys\n  1 granted by user \"app\"\n  1 with a TTL of 1h\n\
+             warning: 1 of these leases may be in use."
+        ),
+        "{output}"
     );
 
     assert_eq!(
@@ -118,6 +122,8 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
         "revoked 1025 leases\n"
     );
     run("--user root:secret get held").assert_success();
+    let output = prune("--idle-for 0 --with-keys --dry-run").assert_success();
+    assert!(output.contains("1 with the prefix \"held\""), "{output}");
     assert_eq!(
         prune("--idle-for 0 --with-keys --yes").assert_success(),
         "revoked 1 leases\n"

@@ -1,24 +1,24 @@
 //! `lease prune`: previews unused leases page by page, and then revokes exactly those.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+mod summary;
+
+use std::time::Duration;
 
 use kv_client::{Client, Error, internals::prune_leases};
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, shell};
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 use tokio::time::Instant;
 
+use self::summary::Summary;
 use crate::{
     commands::{CommandResult, Session},
     confirm::confirm,
     exit::Failure,
     formats::OutputFormats,
-    json::{self, Json},
-    values::parse_duration,
+    values::{parse_duration, parse_ttl},
 };
 
-/// The preview names at most this many clients.
-const CLIENTS_SHOWN_MAX: usize = 10;
-/// The default of `--idle-for`.
+/// Without `--idle-for`, a lease must be idle for this long, however short its TTL is.
 const DEFAULT_IDLE_TIME: Duration = Duration::from_secs(30);
 /// Pause between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,11 +29,14 @@ pub(crate) struct LeasePruneArgs {
     /// Only leases that this user or address has granted
     #[arg(long, value_name = "USER_OR_ADDRESS")]
     granted_by: Option<String>,
+    /// Only leases that were granted with this TTL, such as 1h
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    ttl: Option<i64>,
     /// Also revoke leases that have keys, and delete those keys
     #[arg(long)]
     with_keys: bool,
-    /// Keep leases that were granted or renewed within this time; 0 to 24h. By default 30s, and
-    /// without --granted-by at least half of their TTL
+    /// Keep only leases that were granted or renewed within this time; 0 to 24h. This can revoke
+    /// leases that are in use. By default two thirds of each lease's TTL, and at least 30s
     #[arg(long, value_name = "TIME", value_parser = parse_idle_time)]
     idle_for: Option<Duration>,
     /// Only show what would be revoked
@@ -49,12 +52,24 @@ impl LeasePruneArgs {
     fn base_request(&self) -> PruneRequest {
         PruneRequest {
             idle_ms: self.idle_for.unwrap_or(DEFAULT_IDLE_TIME).as_millis() as u64,
-            // Healthy clients renew a lease before half of its TTL has passed. Their leases are
-            // therefore excluded, unless the operator has named a client or an idle time.
-            idle_for_half_ttl: self.idle_for.is_none() && self.granted_by.is_none(),
+            // This also applies with --granted-by, because healthy programs can share a user or an
+            // address with the one that leaks.
+            idle_for_half_ttl: self.idle_for.is_none(),
             with_keys: self.with_keys,
             ..PruneRequest::default()
         }
+    }
+
+    /// The command that previews all leases with this TTL, even those that may be in use.
+    fn wider_preview(&self, ttl: &str) -> String {
+        let mut words = "lease prune".to_owned();
+        if let Some(client) = &self.granted_by {
+            words += &format!(" --granted-by={}", shell::word(client));
+        }
+        if self.with_keys {
+            words += " --with-keys";
+        }
+        format!("{words} --ttl {ttl} --idle-for 0 --dry-run")
     }
 }
 
@@ -74,23 +89,18 @@ struct Page {
     received_at: Instant,
 }
 
-/// The sum of all [`PruneReport`]s of a preview.
+/// The leases that would be revoked.
 #[derive(Default)]
 struct Preview {
     pages: Vec<Page>,
-    lease_count: u64,
-    key_count: u64,
-    leases_by_client: BTreeMap<String, u64>,
-    /// The number of leases that are kept because they were granted or renewed recently.
-    recently_used_count: u64,
-    /// The number of leases that are kept because the member does not know who granted them.
-    unattributed_count: u64,
+    summary: Summary,
 }
 
 impl Preview {
     async fn fetch(client: &Client, args: &LeasePruneArgs) -> Result<Preview, Error> {
         let mut request = PruneRequest {
             granted_by: args.granted_by.clone(),
+            ttl_s: args.ttl,
             ..args.base_request()
         };
 
@@ -103,19 +113,13 @@ impl Preview {
             if request.from.is_none() {
                 return Ok(preview);
             }
-            progress.print_if_due(&format!("found {} leases so far", preview.lease_count));
+            let count = preview.summary.lease_count;
+            progress.print_if_due(&format!("found {count} leases so far"));
         }
     }
 
     fn add(&mut self, report: PruneReport) {
-        self.lease_count += report.ids.len() as u64;
-        self.key_count += report.keys;
-        self.recently_used_count += report.recent;
-        self.unattributed_count += report.unattributed;
-        for (client, count) in report.granted_by {
-            *self.leases_by_client.entry(client).or_default() += count;
-        }
-
+        self.summary.add(&report);
         if !report.ids.is_empty() {
             self.pages.push(Page {
                 ids: report.ids,
@@ -145,56 +149,10 @@ impl Preview {
                 .map_err(|error| revocation_failure(revoked, error))?
                 .ids
                 .len() as u64;
-            progress.print_if_due(&format!("revoked {revoked} of {} leases", self.lease_count));
+            let total = self.summary.lease_count;
+            progress.print_if_due(&format!("revoked {revoked} of {total} leases"));
         }
         Ok(revoked)
-    }
-
-    fn to_text(&self) -> String {
-        let mut text = format!(
-            "found {} unused leases with {} keys\n",
-            self.lease_count, self.key_count
-        );
-
-        let mut clients: Vec<_> = self.leases_by_client.iter().collect();
-        clients.sort_by_key(|(_, count)| Reverse(**count));
-        for (client, count) in clients.iter().take(CLIENTS_SHOWN_MAX) {
-            text += &format!("  {count} granted by {}\n", Plain(client));
-        }
-        if clients.len() > CLIENTS_SHOWN_MAX {
-            text += &format!(
-                "  the rest by {} other clients\n",
-                clients.len() - CLIENTS_SHOWN_MAX
-            );
-        }
-
-        if self.recently_used_count > 0 {
-            text += &format!(
-                "keeping {} that were granted or renewed recently; --idle-for 0 includes them\n",
-                self.recently_used_count
-            );
-        }
-        if self.unattributed_count > 0 {
-            text += &format!(
-                "keeping {} of unknown clients; omit --granted-by to include them\n",
-                self.unattributed_count
-            );
-        }
-        text
-    }
-
-    fn to_json(&self, revoked: u64) -> Json {
-        let clients = self.leases_by_client.iter().map(|(client, &count)| {
-            json::object([("client", client.as_str().into()), ("leases", count.into())])
-        });
-        json::object([
-            ("leases", self.lease_count.into()),
-            ("keys", self.key_count.into()),
-            ("granted_by", clients.collect()),
-            ("recent", self.recently_used_count.into()),
-            ("unattributed", self.unattributed_count.into()),
-            ("revoked", revoked.into()),
-        ])
     }
 }
 
@@ -232,15 +190,17 @@ fn revocation_failure(revoked: u64, error: Error) -> Failure {
 impl Session {
     pub(crate) async fn lease_prune(&self, args: &LeasePruneArgs) -> CommandResult {
         let preview = Box::pin(Preview::fetch(&self.client, args)).await?;
-        if args.dry_run || preview.lease_count == 0 {
+        let summary = &preview.summary;
+        let text = summary.to_text(|ttl| self.hint_builder().command(&args.wider_preview(ttl)));
+        if args.dry_run || summary.lease_count == 0 {
             let revoked = 0;
             return self.show(OutputFormats::new(
-                || preview.to_json(revoked),
-                || preview.to_text(),
+                || summary.to_json(revoked),
+                || text.clone(),
             ));
         }
 
-        errln!("{}", preview.to_text().trim_end());
+        errln!("{}", text.trim_end());
         if !args.yes {
             confirm(
                 "Revoke? [y/N] ",
@@ -249,15 +209,40 @@ impl Session {
         }
 
         let revoked = Box::pin(preview.revoke(&self.client, args)).await?;
-        if revoked < preview.lease_count {
+        if revoked < summary.lease_count {
             errln!(
                 "note: {} leases have ended, or were used or renewed, since the preview; a new leader renews all leases",
-                preview.lease_count - revoked
+                summary.lease_count - revoked
             );
         }
         self.show(OutputFormats::new(
-            || preview.to_json(revoked),
+            || summary.to_json(revoked),
             || format!("revoked {revoked} leases\n"),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: LeasePruneArgs,
+    }
+
+    #[test]
+    fn only_an_explicit_idle_time_selects_leases_that_are_not_overdue() {
+        for (line, must_be_overdue) in [
+            ("prune", true),
+            ("prune --granted-by jobs --with-keys --ttl 1h --yes", true),
+            ("prune --idle-for 30s", false),
+        ] {
+            let request = Command::parse_from(line.split(' ')).args.base_request();
+            assert_eq!(request.idle_for_half_ttl, must_be_overdue, "{line}");
+        }
     }
 }

@@ -3,6 +3,13 @@
 //! To revoke, the client sends back the IDs that its preview returned. Any member can therefore
 //! serve the request and revoke only those leases, although members differ in what they know about
 //! which client granted a lease.
+//!
+//! A leaked lease looks like a healthy one until its renewal is overdue, even if the client is
+//! known: programs share addresses and users. So the preview counts the selected leases that are
+//! not overdue, and the revocation checks the idle times again. A new leader does not know the
+//! earlier renewals and restarts all leases, which can only make them look less idle.
+
+use std::collections::BTreeMap;
 
 use axum::{
     Json, Router,
@@ -35,6 +42,10 @@ const ACTION: &str = "lease_prune";
 const PRUNE_LEASES_MAX: usize = 1024;
 /// A page ends once its leases have this many keys, because other writes wait for their deletion.
 const PAGE_KEYS_THRESHOLD: u64 = 1024;
+/// A preview reports the prefixes of at most this many keys of one lease.
+const LEASE_KEYS_COUNTED_MAX: usize = 1024;
+/// Longer prefixes are truncated in a preview.
+const PREFIX_BYTES_MAX: usize = 64;
 /// Maximum size of a request to prune leases.
 const PRUNE_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -66,9 +77,11 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         return Ok(preview(session, &request).await?);
     };
 
-    if ids.len() > PRUNE_LEASES_MAX || request.granted_by.is_some() || request.from.is_some() {
+    let has_preview_fields =
+        request.granted_by.is_some() || request.ttl_s.is_some() || request.from.is_some();
+    if ids.len() > PRUNE_LEASES_MAX || has_preview_fields {
         let message = format!(
-            "revoke takes at most {PRUNE_LEASES_MAX} leases, and neither granted_by nor from"
+            "revoke takes at most {PRUNE_LEASES_MAX} leases, and none of granted_by, ttl_s and from"
         );
         return Err(Problem::bad_request("bad_body", message));
     }
@@ -93,23 +106,32 @@ async fn preview(session: &Session, request: &PruneRequest) -> Result<PruneRepor
     let (mut report, candidates) = store.with_state(|state| scan_page(state, request));
 
     let ids: Vec<i64> = candidates.iter().map(|lease| lease.id).collect();
-    report.ids = select_idle(session, &ids, request).await?;
+    let idle_times = read_idle_times(session, &ids).await?;
 
-    for lease in candidates {
-        if report.ids.binary_search(&lease.id).is_ok() {
-            let client = ClientId::from(&*lease.grantor).to_string();
-            *report.granted_by.entry(client).or_default() += 1;
-            report.keys += lease.keys;
-        } else {
-            // The lease was granted or renewed too recently to count as idle.
+    let mut not_overdue_count = 0;
+    for (lease, idle_time) in candidates.iter().zip(idle_times) {
+        let Some(idle_time) = idle_time else { continue };
+        if !idle_time.satisfies(request) {
             report.recent += 1;
+            *report.recent_by_ttl.entry(idle_time.ttl_s).or_default() += 1;
+            continue;
         }
+
+        let client = ClientId::from(&*lease.grantor).to_string();
+        report.ids.push(lease.id);
+        report.keys += lease.keys;
+        *report.granted_by.entry(client).or_default() += 1;
+        *report.by_ttl.entry(idle_time.ttl_s).or_default() += 1;
+        not_overdue_count += u64::from(!idle_time.is_renewal_overdue());
     }
+
+    report.not_overdue = Some(not_overdue_count);
+    report.keys_by_prefix = store.with_state(|state| count_keys_by_prefix(state, &report.ids));
     Ok(report)
 }
 
-/// Returns the leases of a page that match the request's `with_keys` and `granted_by`, and a report
-/// in which only `revision`, `next` and `unattributed` are set.
+/// Returns the leases of a page that match the request's `with_keys`, `ttl_s` and `granted_by`, and
+/// a report in which only `revision`, `next` and `unattributed` are set.
 fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Vec<LeaseSummary>) {
     let mut report = PruneReport {
         revision: state.revision(),
@@ -123,7 +145,9 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
             report.next = Some(lease.id);
             break;
         }
-        if lease.keys > 0 && !request.with_keys {
+        let ttl_s = state.lease(lease.id).map(|timing| timing.ttl_s);
+        let has_other_ttl = request.ttl_s.is_some() && request.ttl_s != ttl_s;
+        if has_other_ttl || (lease.keys > 0 && !request.with_keys) {
             continue;
         }
 
@@ -139,13 +163,51 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
     (report, candidates)
 }
 
-/// Returns the IDs of the leases that have been idle for as long as the request demands, in the
-/// same order.
-async fn select_idle(
+/// Counts the keys of these leases by their first path segment.
+fn count_keys_by_prefix(state: &kv_core::State, ids: &[i64]) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for &id in ids {
+        for key in state.lease_keys(id).take(LEASE_KEYS_COUNTED_MAX) {
+            let prefix = String::from_utf8_lossy(first_segment(key)).into_owned();
+            *counts.entry(prefix).or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// The key up to and including its first slash. A slash at the very beginning does not count.
+fn first_segment(key: &[u8]) -> &[u8] {
+    let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
+    let slash = (1..key.len()).find(|&index| key[index] == b'/');
+    slash.map_or(key, |index| &key[..=index])
+}
+
+/// The time since a lease was last granted or renewed.
+#[derive(Clone, Copy)]
+struct IdleTime {
+    idle_ms: u64,
+    ttl_s: i64,
+}
+
+impl IdleTime {
+    /// Whether two thirds of the TTL have passed. Clients renew after a third or half of it, and
+    /// the difference allows for delays and retries.
+    fn is_renewal_overdue(self) -> bool {
+        self.idle_ms >= self.ttl_s.unsigned_abs() * 1000 / 3 * 2
+    }
+
+    fn satisfies(self, request: &PruneRequest) -> bool {
+        let must_be_overdue = request.idle_for_half_ttl;
+        test_only_bug!("prune-ignores-renewal-schedule" => let must_be_overdue = false);
+        self.idle_ms >= request.idle_ms && (self.is_renewal_overdue() || !must_be_overdue)
+    }
+}
+
+/// Returns the idle time of each lease, or `None` for one that no longer exists.
+async fn read_idle_times(
     session: &Session,
     ids: &[i64],
-    request: &PruneRequest,
-) -> Result<Vec<i64>, ApiError> {
+) -> Result<Vec<Option<IdleTime>>, ApiError> {
     // Only the leader knows about renewals.
     let node = session.node();
     let remaining_ms = session
@@ -153,20 +215,29 @@ async fn select_idle(
         .await?;
 
     Ok(node.store().with_state(|state| {
-        let idle = ids
-            .iter()
-            .zip(remaining_ms)
-            .filter_map(|(&id, remaining_ms)| {
-                // A grant or a renewal resets the time left to the TTL, so the difference is the
-                // idle time. Leases that no longer exist are left out.
-                let ttl_ms = state.lease(id)?.ttl_s.unsigned_abs() * 1000;
-                let idle_ms = ttl_ms.saturating_sub(remaining_ms?);
-                // etcd's clients renew a lease after a third of its TTL.
-                let may_still_be_renewed = request.idle_for_half_ttl && idle_ms < ttl_ms / 2;
-                (idle_ms >= request.idle_ms && !may_still_be_renewed).then_some(id)
-            });
-        idle.collect()
+        let idle_times = ids.iter().zip(remaining_ms).map(|(&id, remaining_ms)| {
+            // A grant or a renewal resets the time left to the TTL, so the difference is the idle
+            // time.
+            let ttl_s = state.lease(id)?.ttl_s;
+            let idle_ms = (ttl_s.unsigned_abs() * 1000).saturating_sub(remaining_ms?);
+            Some(IdleTime { idle_ms, ttl_s })
+        });
+        idle_times.collect()
     }))
+}
+
+/// Returns the IDs of the leases that have been idle for as long as the request demands.
+async fn select_idle(
+    session: &Session,
+    ids: &[i64],
+    request: &PruneRequest,
+) -> Result<Vec<i64>, ApiError> {
+    let idle_times = read_idle_times(session, ids).await?;
+    let idle_ids = ids
+        .iter()
+        .zip(idle_times)
+        .filter_map(|(&id, idle_time)| idle_time?.satisfies(request).then_some(id));
+    Ok(idle_ids.collect())
 }
 
 /// Revokes leases in one log entry. A lease is spared if one of its keys was written after the

@@ -579,6 +579,7 @@ paths:
       description: >-
         Without `revoke`, the request is a preview of up to 1,024 leases. To revoke them, send the preview's `ids` as `revoke`, and its `revision`
         as `previewed`. A lease is kept if it has been renewed within `idle_ms`, or if one of its keys has been written since the preview.
+        Set `idle_for_half_ttl` in both requests, or they select leases that healthy clients hold.
       x-access: root
       requestBody:
         required: true
@@ -586,7 +587,7 @@ paths:
         content:
           application/json:
             schema: {$ref: "#/components/schemas/PruneRequest"}
-            example: {idle_ms: 30000, granted_by: jobs}
+            example: {idle_ms: 30000, idle_for_half_ttl: true, granted_by: jobs}
       responses:
         "200":
           description: The leases that were selected or revoked.
@@ -1266,9 +1267,10 @@ components:
       additionalProperties: false
       properties:
         idle_ms: {type: integer, minimum: 0, description: Keep leases that were granted or renewed within this time.}
-        idle_for_half_ttl: {type: boolean, description: Also keep leases that were granted or renewed within half of their TTL.}
+        idle_for_half_ttl: {type: boolean, description: "Also keep leases whose renewal is not overdue. Clients renew within half of the TTL, and a renewal is overdue after two thirds."}
         with_keys: {type: boolean, description: "Include leases that have keys, and delete those keys."}
         granted_by: {type: [string, "null"], description: Preview only the leases of this user or address.}
+        ttl_s: {type: [integer, "null"], format: int64, description: Preview only the leases with this TTL in seconds.}
         from: {type: [integer, "null"], format: int64, description: The `next` of the previous preview.}
         revoke: {type: [array, "null"], maxItems: 1024, items: {type: integer, format: int64}, description: The leases to revoke.}
         previewed: {type: integer, format: int64, description: The `revision` of their preview.}
@@ -1284,6 +1286,10 @@ components:
         granted_by: {type: object, additionalProperties: {type: integer}, description: The number of leases by the client that granted them.}
         recent: {type: integer, format: int64, description: Leases that are kept because they were granted or renewed recently.}
         unattributed: {type: integer, format: int64, description: Leases that are kept because this member does not know who granted them.}
+        not_overdue: {type: integer, format: int64, description: "Selected leases whose renewal is not overdue, so that a healthy client may hold them."}
+        by_ttl: {type: object, additionalProperties: {type: integer}, description: The number of selected leases by their TTL in seconds.}
+        recent_by_ttl: {type: object, additionalProperties: {type: integer}, description: The number of `recent` leases by their TTL in seconds.}
+        keys_by_prefix: {type: object, additionalProperties: {type: integer}, description: "The number of keys by their first path segment, for up to 1,024 keys of each lease."}
         next: {type: integer, format: int64, description: "Where the next page begins, if there is one."}
 
     Written:

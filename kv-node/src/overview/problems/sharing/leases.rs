@@ -13,6 +13,7 @@ use crate::{
 };
 
 const PREVIEW_ADVICE: &str = "Fix the application that leaks leases. As root, check what would be revoked, and then repeat the command without --dry-run:";
+const REVOKE_ADVICE: &str = "Fix that application. This command revokes the leases whose renewal is overdue, and shows how to revoke the others:";
 
 /// A finding if the leases without keys are near their limit.
 /// Only an `audience` of administrators sees the names of clients.
@@ -29,7 +30,7 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<
     let granted_by = describe_holder(holder, audience);
     let text = format!("Leases without keys are at {used_percent} % of their limit{granted_by}");
     let (fix, flags) = match holder_flag(holder, audience) {
-        Some(flag) => ("Fix that application, and revoke its idle leases:", flag),
+        Some(flag) => (REVOKE_ADVICE, flag),
         None => (PREVIEW_ADVICE, " --dry-run".to_owned()),
     };
 
