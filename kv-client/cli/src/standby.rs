@@ -104,6 +104,9 @@ impl Session {
                 "If the primary does not answer: {}",
                 describe_data_loss(&report)
             );
+            errln!(
+                "A forced promotion also discards the history, so earlier changes can no longer be undone or reverted"
+            );
             if !yes {
                 confirm("Promote? [y/N] ", "nothing was changed; pass --yes")?;
             }
