@@ -117,6 +117,15 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The newest version of the protocol whose log entries the node can apply. `--compatible-with`
+    /// limits only what the cluster writes from now on.
+    pub(crate) fn readable_protocol(&self) -> u32 {
+        match self.compatible_with {
+            Some(_) => Formats::NEWEST.protocol,
+            None => self.formats.protocol,
+        }
+    }
+
     /// The real disk, network and clocks, for a node with these settings.
     pub fn env(&self) -> Env {
         let env = Env::with_storage_options(self.memory_budget, self.formats.store);

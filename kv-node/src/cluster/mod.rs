@@ -16,7 +16,7 @@
 //! | `log_survey` | exchanges log summaries, to detect members whose histories have diverged |
 //! | `quorum_check` | tells a starting node whether the other members serve |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
-//! | `releases`, `versions` | the highest protocol version that all members support |
+//! | `releases`, `versions` | the cluster's version of the protocol, which decides on features |
 //! | `status` | members and their state, as clients and probes see them |
 
 pub(crate) mod bootstrap;

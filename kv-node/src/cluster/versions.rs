@@ -1,77 +1,66 @@
-//! The lowest version of the protocol among the members, from rounds of their answers. No I/O.
+//! Derives the cluster's version of the protocol from its membership. No I/O.
 //!
-//! During a rolling upgrade, a member can go back to its earlier release at any time. So the
-//! version rises only if all members answer in the same round, while a single answer lowers it. A
-//! member that stops responding keeps its version, and a new member has to answer first.
+//! Each node records its version in its own [`Member`] when it announces itself, so the versions
+//! are replicated, and a member that is down keeps its version. The lowest one is the cluster's.
+//! The announcement of a release before 0.1.6 has no version, and thus removes the recorded one
+//! after a rollback. Such members are asked directly, because they may be held back further.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Lower than every version.
-pub(super) const UNKNOWN_VERSION: u32 = 0;
+use crate::format::{protocol::UNSTATED_PROTOCOL, types::Member};
 
-/// What a node knows about the versions of the other members.
+/// What a node knows about versions, in addition to the membership.
 #[derive(Debug)]
 pub(super) struct MemberVersions {
     local_version: u32,
-    /// The members of the last round in which all answered.
-    confirmed_by: BTreeSet<u64>,
-    /// The lowest version in that round and since.
-    confirmed_version: u32,
-    last_round: BTreeMap<u64, Option<u32>>,
+    /// The latest answers of the members that have no recorded version.
+    answers: BTreeMap<u64, u32>,
 }
 
 impl MemberVersions {
     pub(super) fn new(local_version: u32) -> MemberVersions {
         MemberVersions {
             local_version,
-            confirmed_by: BTreeSet::new(),
-            confirmed_version: local_version,
-            last_round: BTreeMap::new(),
+            answers: BTreeMap::new(),
         }
     }
 
-    /// Takes the answer of each other member, or `None` if it did not respond.
-    pub(super) fn record(&mut self, round: BTreeMap<u64, Option<u32>>) {
-        // If all members have answered, forget the minimum of earlier rounds. This is the only way
-        // for `confirmed_version` to rise.
-        if round.values().all(Option::is_some) {
-            self.confirmed_by = round.keys().copied().collect();
-            self.confirmed_version = self.local_version;
-        }
-
-        self.confirmed_version = round
-            .values()
-            .flatten()
-            .copied()
-            .fold(self.confirmed_version, u32::min);
-        assert!(
-            self.confirmed_version <= self.local_version,
-            "this node speaks the common version"
-        );
-
-        self.last_round = round;
+    pub(super) fn record_answer(&mut self, id: u64, version: u32) {
+        self.answers.insert(id, version);
     }
 
-    /// The version that this node and all the `others` are known to speak.
-    pub(super) fn confirmed_version(&self, mut others: impl Iterator<Item = u64>) -> u32 {
-        if others.all(|id| self.confirmed_by.contains(&id)) {
-            self.confirmed_version
-        } else {
-            UNKNOWN_VERSION
-        }
+    #[cfg(feature = "planted")]
+    pub(super) fn has_answered(&self, id: u64) -> bool {
+        self.answers.contains_key(&id)
     }
 
-    /// Whether the last round included all the `others`.
-    pub(super) fn has_polled(&self, mut others: impl Iterator<Item = u64>) -> bool {
-        others.all(|id| self.last_round.contains_key(&id))
+    /// Forgets the answers of all members but these.
+    pub(super) fn retain_answers(&mut self, ids: &[u64]) {
+        self.answers.retain(|id, _| ids.contains(id));
     }
 
-    /// The lowest version among this node and those of the `others` that responded in the last
-    /// round.
-    pub(super) fn lowest_responding_version(&self, others: impl Iterator<Item = u64>) -> u32 {
+    /// The lowest version among this node and the `others`.
+    pub(super) fn cluster_version<'a>(
+        &self,
+        others: impl Iterator<Item = (u64, &'a Member)>,
+    ) -> u32 {
         others
-            .filter_map(|id| *self.last_round.get(&id)?)
+            .filter_map(|(id, member)| self.member_version(id, member))
             .fold(self.local_version, u32::min)
+    }
+
+    /// `None` for a member whose node has never been seen.
+    fn member_version(&self, id: u64, member: &Member) -> Option<u32> {
+        test_only_bug!("rollback-unnoticed" => return None);
+        let answer = self.answers.get(&id).copied();
+        match member.protocol {
+            Some(recorded) => Some(recorded),
+            // An answer cannot raise the version, because it may be from before a rollback.
+            None if member.has_announced_itself() => {
+                Some(answer.map_or(UNSTATED_PROTOCOL, |answer| answer.min(UNSTATED_PROTOCOL)))
+            }
+            None => answer,
+        }
     }
 }
 
@@ -79,59 +68,45 @@ impl MemberVersions {
 mod tests {
     use super::*;
 
-    const SILENT: u32 = 0;
+    const LOCAL_VERSION: u32 = 5;
 
-    /// Returns `(confirmed_version, lowest_responding_version)` after `rounds`. Each round holds
-    /// the versions that the members 1 and 2 report, or `SILENT`.
-    fn versions_after(local_version: u32, rounds: &[[u32; 2]]) -> (u32, u32) {
-        let mut versions = MemberVersions::new(local_version);
-        for round in rounds {
-            let [first, second] = round.map(|version| (version != SILENT).then_some(version));
-            versions.record([(1, first), (2, second)].into());
+    fn announced(protocol: Option<u32>) -> Member {
+        Member {
+            name: "n".to_owned(),
+            client_urls: vec!["http://n:2379".to_owned()],
+            protocol,
+            ..Member::default()
         }
-        (
-            versions.confirmed_version(1..=2),
-            versions.lowest_responding_version(1..=2),
-        )
     }
 
-    #[test]
-    fn upgraded_member_uses_the_old_version_until_all_are_upgraded() {
-        let upgrade = [[2, 2], [SILENT, 2], [3, 2], [3, SILENT], [3, 3]];
-        for rounds in 1..upgrade.len() {
-            let (confirmed_version, _) = versions_after(3, &upgrade[..rounds]);
-            assert_eq!(confirmed_version, 2);
+    /// The version of a cluster with one other member, which has given `answer`.
+    fn version_beside(member: &Member, answer: Option<u32>) -> u32 {
+        let mut versions = MemberVersions::new(LOCAL_VERSION);
+        if let Some(answer) = answer {
+            versions.record_answer(1, answer);
         }
-        assert_eq!(versions_after(3, &upgrade), (3, 3));
-        assert_eq!(versions_after(2, &upgrade), (2, 2));
+        versions.cluster_version([(1, member)].into_iter())
     }
 
     #[test]
-    fn the_version_rises_only_if_all_answer_in_one_round() {
-        assert_eq!(versions_after(2, &[]), (UNKNOWN_VERSION, 2));
-        assert_eq!(
-            versions_after(2, &[[2, SILENT], [SILENT, 2]]),
-            (UNKNOWN_VERSION, 2)
-        );
-        assert_eq!(versions_after(2, &[[2, 1], [SILENT, 2]]), (1, 2));
+    fn a_recorded_version_needs_no_answer() {
+        for (recorded, expected) in [(3, 3), (5, 5), (6, LOCAL_VERSION)] {
+            assert_eq!(version_beside(&announced(Some(recorded)), None), expected);
+        }
+        assert_eq!(version_beside(&announced(Some(5)), Some(4)), 5);
     }
 
     #[test]
-    fn one_answer_lowers_the_version_and_silence_does_not() {
-        assert_eq!(versions_after(2, &[[2, 2], [SILENT, SILENT]]), (2, 2));
-        assert_eq!(versions_after(2, &[[2, 2], [1, SILENT]]), (1, 1));
-        assert_eq!(
-            versions_after(2, &[[2, 2], [1, SILENT], [SILENT, 2]]),
-            (1, 2)
-        );
+    fn an_announcement_without_a_version_lowers_it() {
+        let rolled_back = announced(Some(5)).with_announcement(announced(None));
+        for (answer, expected) in [(None, 4), (Some(5), 4), (Some(3), 3)] {
+            assert_eq!(version_beside(&rolled_back, answer), expected);
+        }
     }
 
     #[test]
-    fn a_new_member_has_to_answer_first() {
-        let mut versions = MemberVersions::new(2);
-        assert_eq!(versions.confirmed_version(std::iter::empty()), 2);
-        versions.record([(1, Some(2))].into());
-        assert_eq!(versions.confirmed_version(1..=1), 2);
-        assert_eq!(versions.confirmed_version(1..=2), UNKNOWN_VERSION);
+    fn a_member_that_has_never_started_counts_only_once_it_answers() {
+        assert_eq!(version_beside(&Member::default(), None), LOCAL_VERSION);
+        assert_eq!(version_beside(&Member::default(), Some(4)), 4);
     }
 }

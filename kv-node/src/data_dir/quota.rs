@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -37,9 +37,12 @@ use super::{
     log_dir::LOG_DIR,
     reserve::{self, FreeSpace, ReserveAction},
 };
-use crate::runtime::{
-    blocking::{is_single_threaded, spawn_blocking},
-    timer::CoalescingTimer,
+use crate::{
+    format::protocol::{Feature, PROTOCOL},
+    runtime::{
+        blocking::{is_single_threaded, spawn_blocking},
+        timer::CoalescingTimer,
+    },
 };
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for
@@ -84,10 +87,8 @@ pub(crate) struct SpaceMonitor {
     /// A decaying maximum of the number of leases without keys. The size on disk still includes
     /// revoked leases until the store's next commit.
     recent_keyless_leases: Arc<AtomicU64>,
-    /// A member is known to run a release without prefix quotas.
-    are_prefix_quotas_suspended: Arc<AtomicBool>,
-    /// All members can apply writes that end implicit leases.
-    may_end_implicit_leases: Arc<AtomicBool>,
+    /// The cluster's version of the protocol, see `cluster::releases`.
+    cluster_version: Arc<AtomicU32>,
     allowance: Arc<Mutex<Allowance>>,
     /// The directory of the reserve. A simulated node has none.
     reserve_dir: Arc<OnceLock<PathBuf>>,
@@ -105,8 +106,7 @@ impl SpaceMonitor {
             free_bytes: Arc::new(u64::MAX.into()),
             is_disk_usage_at_quota: Arc::default(),
             recent_keyless_leases: Arc::default(),
-            are_prefix_quotas_suspended: Arc::default(),
-            may_end_implicit_leases: Arc::default(),
+            cluster_version: Arc::new(PROTOCOL.into()),
             allowance: Arc::default(),
             reserve_dir: Arc::default(),
             wal,
@@ -144,23 +144,20 @@ impl SpaceMonitor {
     /// Whether prefix quotas are not enforced, because a member runs a release without them. Such a
     /// cluster can still get quotas from a backup or from its primary cluster.
     pub(crate) fn are_prefix_quotas_suspended(&self) -> bool {
-        self.are_prefix_quotas_suspended.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_prefix_quotas_suspended(&self, is_suspended: bool) {
-        self.are_prefix_quotas_suspended
-            .store(is_suspended, Ordering::Relaxed);
+        !self.may_use(Feature::PrefixQuotas)
     }
 
     /// Whether keys have implicit leases, and writes may end them.
     pub(crate) fn ends_implicit_leases(&self) -> bool {
-        self.may_end_implicit_leases.load(Ordering::Relaxed)
-            && self.store.with_state(has_implicit_leases)
+        self.may_use(Feature::OwnLeases) && self.store.with_state(has_implicit_leases)
     }
 
-    pub(crate) fn set_may_end_implicit_leases(&self, may_end: bool) {
-        self.may_end_implicit_leases
-            .store(may_end, Ordering::Relaxed);
+    pub(crate) fn set_cluster_version(&self, version: u32) {
+        self.cluster_version.store(version, Ordering::Relaxed);
+    }
+
+    fn may_use(&self, feature: Feature) -> bool {
+        self.cluster_version.load(Ordering::Relaxed) >= feature.min_protocol()
     }
 
     fn has_no_space_alarm(&self) -> bool {

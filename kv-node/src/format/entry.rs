@@ -10,7 +10,10 @@ use kv_wal::Position;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use super::{FormatError, WireForm, decode, encode, member::MembersForm, vote::LogIdV1};
+use super::{
+    FormatError, WireForm, decode, encode, log_command, member::MembersForm,
+    protocol::PROTOCOL_MIN, vote::LogIdV1,
+};
 use crate::format::types::{Entry, LogId, Member, Payload, Proposal};
 
 /// The first byte of a payload on disk.
@@ -54,6 +57,14 @@ pub(crate) fn to_wal(entry: &Entry) -> io::Result<kv_wal::Entry> {
 /// Whether an entry of the log on disk changes the membership.
 pub fn is_membership(entry: &kv_wal::Entry) -> bool {
     entry.payload.first() == Some(&kind::MEMBERSHIP)
+}
+
+/// The version of the protocol that a node needs to apply an entry of the log on disk.
+pub(crate) fn required_protocol(entry: &kv_wal::Entry) -> u32 {
+    match entry.payload[..] {
+        [kind::COMMAND, frame_version, ..] => log_command::required_protocol(frame_version),
+        _ => PROTOCOL_MIN,
+    }
 }
 
 /// The IDs in the blank entry with which a leader begins its term. They follow the kind, where

@@ -15,6 +15,7 @@ use super::{
     FormatError, Record,
     command::{PLAIN_VERSION, WITH_QUOTAS_VERSION},
     frame,
+    protocol::{Feature, PROTOCOL, PROTOCOL_MIN},
     types::ClusterConfig,
 };
 
@@ -233,6 +234,19 @@ fn decode_body<'a>(
     // Commands that `WriteView` cannot represent are decoded with a copy. Unknown versions fail
     // here.
     Command::from_body(version, body).map(LogCommand::Plain)
+}
+
+/// The version of the protocol that a node needs to decode a command with this frame version.
+pub(super) fn required_protocol(frame_version: u8) -> u32 {
+    match frame_version {
+        PLAIN_VERSION => PROTOCOL_MIN,
+        COPY_VERSION => Feature::Standby.min_protocol(),
+        LARGE_COPY_VERSION | AMENDMENT_VERSION => Feature::ClusterConfig.min_protocol(),
+        WITH_QUOTAS_VERSION => Feature::PrefixQuotas.min_protocol(),
+        REVOCATION_VERSION => Feature::BulkRevocation.min_protocol(),
+        ENDING_LEASES_VERSION => Feature::OwnLeases.min_protocol(),
+        _ => PROTOCOL,
+    }
 }
 
 /// Reads a command with its origin still inside. [`decode_command`] returns the origin of a write

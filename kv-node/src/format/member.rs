@@ -45,6 +45,7 @@ impl WireForm<Member> for MemberV1 {
             former_peer_urls,
             // Whether the member's log conflicts with the cluster's history.
             is_forked,
+            protocol,
             later: unknown_fields,
         } = member;
 
@@ -56,7 +57,8 @@ impl WireForm<Member> for MemberV1 {
         let is_representable = unknown_fields.is_empty()
             && advertised_peer_urls.is_empty()
             && former_peer_urls.is_empty()
-            && !is_forked;
+            && !is_forked
+            && protocol.is_none();
         is_representable.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,

@@ -11,6 +11,9 @@ use kv_core::internals::LogCommand;
 pub(crate) const PROTOCOL: u32 = Formats::NEWEST.protocol;
 /// The oldest version that this build speaks. Consecutive releases must have one in common.
 pub(crate) const PROTOCOL_MIN: u32 = 1;
+/// The version of 0.1.5, the last release that states its version neither in the membership nor to
+/// its leader.
+pub(crate) const UNSTATED_PROTOCOL: u32 = 4;
 
 /// A capability that a node may use only if the other members support it. See `Node::may_use`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

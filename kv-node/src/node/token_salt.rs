@@ -22,9 +22,6 @@ impl Node {
             return None;
         }
 
-        // Poll the releases of the members again soon. A follower that was downgraded to an earlier
-        // release ignores the salt, and nothing else reports that.
-        self.inner.releases.recheck();
         Some(
             self.shared_token_salt()
                 .unwrap_or_else(|| self.authenticator().local_salt()),
@@ -41,11 +38,6 @@ impl Node {
 
     async fn try_ensure_token_salt(&self) -> Result<(), ConfigChangeError> {
         let lacks_salt = || self.needs_token_salt() && self.shared_token_salt().is_none();
-        if lacks_salt() {
-            // Make sure that the release of every member is known before relying on the salt.
-            self.inner.releases.ensure_polled().await;
-        }
-
         let deadline = Instant::now() + self.limits().request_timeout;
         loop {
             let current_config = self.cluster_config();
@@ -75,7 +67,7 @@ impl Node {
         self.store().auth(may_have_imported_secret) && self.may_use(Feature::TokenSalt)
     }
 
-    pub(super) fn shared_token_salt(&self) -> Option<Secret> {
+    fn shared_token_salt(&self) -> Option<Secret> {
         self.inner.cluster_config.borrow().token_salt
     }
 }

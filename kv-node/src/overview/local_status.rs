@@ -21,7 +21,10 @@ use super::{
     problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
-use crate::{cluster::control::MembershipHandler, consensus::health::limits};
+use crate::{
+    cluster::control::MembershipHandler,
+    consensus::{health::limits, peer::network::Network},
+};
 
 /// Number of terms that are reported.
 const TERMS_MAX: usize = 24;
@@ -194,6 +197,7 @@ impl Overview {
                 .and_then(next_client_expiry),
             settings: environment.settings.clone(),
             shares_data_dir: environment.shares_data_dir,
+            held_followers: held_followers(&self.0.network),
             growth: trend.growth(sample),
             log: Some(node.log_report()),
             // A member whose log is ahead, and for which this one waits instead of campaigning.
@@ -246,6 +250,16 @@ fn recent_terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>
 
     terms.reverse();
     terms
+}
+
+/// The IDs of the followers that wait at an entry which their release is known not to read. Other
+/// held followers are merely behind the start of the log.
+fn held_followers(network: &Network) -> Vec<String> {
+    let protocols = network.log_extent().borrow().protocols;
+    let held = network.held_followers().list().into_iter();
+    held.filter(|follower| follower.applied_index < protocols.last_newer_than(follower.protocol))
+        .map(|follower| format!("{:x}", follower.id))
+        .collect()
 }
 
 #[cfg(test)]

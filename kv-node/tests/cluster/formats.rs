@@ -258,20 +258,6 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     let (first, second) = tokio::join!(first, second);
     let learner = first.add_learner(&machines[2].peer_address).await;
 
-    // Restart the second member with a store of the old format.
-    second.stop().await;
-    std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
-    let second = start_with_env(
-        env_with_format_3_store(),
-        machines[1].config("n1", bootstrap),
-    )
-    .await;
-    second.put("a", "1").await;
-    assert!(
-        !second.node.members_are_upgraded(),
-        "the learner does not respond"
-    );
-
     // A mock stands in for the learner. It speaks protocol 1, which allows neither store format 4
     // nor undo. Protocol 2 allows both.
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
@@ -293,6 +279,17 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     )
     .await;
 
+    // Restart the second member with a store of the old format.
+    second.stop().await;
+    std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
+    let second = start_with_env(
+        env_with_format_3_store(),
+        machines[1].config("n1", bootstrap),
+    )
+    .await;
+    second.put("a", "1").await;
+
+    request_count.store(0, Ordering::SeqCst);
     // Both members ask once a second. After six requests, a premature upgrade would have happened.
     wait_until("the learner was asked repeatedly", || {
         request_count.load(Ordering::SeqCst) >= 6

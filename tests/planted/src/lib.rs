@@ -24,7 +24,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 41] = [
+pub const MISTAKES: [Mistake; 43] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -228,6 +228,16 @@ pub const MISTAKES: [Mistake; 41] = [
     mistake(
         "own-lease-outlives-its-key",
         "a write that takes a key from its implicit lease does not end that lease",
+        "Quorate at release 0.1.5",
+    ),
+    mistake(
+        "absent-member-disables-features",
+        "a node uses no feature until every member has answered it since its start",
+        "Quorate at release 0.1.5",
+    ),
+    mistake(
+        "rollback-unnoticed",
+        "the leader sends a member that was rolled back entries which its release cannot read",
         "Quorate at release 0.1.5",
     ),
 ];

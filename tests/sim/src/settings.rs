@@ -83,6 +83,9 @@ pub(crate) fn node_settings(
     args.data_dir = Some(storage.data_dir(process.host)?);
 
     let mut settings = kv_node::internals::settings(args)?;
+    // `--compatible-with` stands in for the earlier release itself: the node keeps that release's
+    // formats, but no longer tells its leader that it can read newer entries.
+    settings.compatible_with = None;
     settings.log_bytes_max = 256 << 20;
     // The entries that a standby writes must fit into a record of the log, like clients' requests.
     settings.archive_and_standby.entry_bytes_max = cluster.record_bytes_max() / 2;

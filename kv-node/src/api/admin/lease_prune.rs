@@ -91,7 +91,7 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         .may_use_after_poll(Feature::BulkRevocation)
         .await
     {
-        let message = format!("{NOT_UPGRADED}, uses --compatible-with, or is down");
+        let message = format!("{NOT_UPGRADED}, or uses --compatible-with");
         return Err(Problem::new(StatusCode::CONFLICT, "not_upgraded", message));
     }
 

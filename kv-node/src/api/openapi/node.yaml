@@ -1161,7 +1161,7 @@ components:
       description: "`nested_quota`, `too_many_quotas`, `quota_not_found`. `not_upgraded`: a member may run an older release."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     NotUpgraded:
-      description: "`not_upgraded`: a member is down, or may run an older release."
+      description: "`not_upgraded`: a member may run an older release."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     NoSpace:
       description: "`no_space`: the disk or the quota is full."

@@ -157,11 +157,9 @@ async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Pro
         .with_state(|state| check_quota_change(state, change))
         .map_err(to_problem)?;
 
-    // If the feature is not known to be usable, this asks all members whether they support it.
     if !node.may_use_after_poll(Feature::PrefixQuotas).await {
         let message = format!(
-            "{NOT_UPGRADED}, uses --compatible-with, or is down: all members must confirm that \
-             they support prefix quotas"
+            "{NOT_UPGRADED}, or uses --compatible-with: all members must support prefix quotas"
         );
         return Err(Problem::new(StatusCode::CONFLICT, "not_upgraded", message));
     }

@@ -109,7 +109,7 @@ impl Announcer {
                 let is_leader = self.membership.leadership.current() == Leader::Local;
                 if !is_notified
                     && (is_leader
-                        || (self.is_listed_with_zone() && self.has_recent_leader_contact()))
+                        || (self.is_listed_as_announced() && self.has_recent_leader_contact()))
                 {
                     continue;
                 }
@@ -240,12 +240,15 @@ impl Announcer {
         }
     }
 
-    /// Whether the membership contains this node with its zone, which leaders of older releases
-    /// leave out. Addresses are not compared, because a client may change them before the node
-    /// does.
-    fn is_listed_with_zone(&self) -> bool {
-        let listed_member = self.membership.member(self.request.node_id);
-        listed_member.is_some_and(|listed_member| listed_member.zone == self.request.member.zone)
+    /// Whether the membership contains this node with its zone and its version, which leaders of
+    /// older releases may leave out. Addresses are not compared, because a client may change them
+    /// before the node does.
+    fn is_listed_as_announced(&self) -> bool {
+        let announced = &self.request.member;
+        let listed = self.membership.member(self.request.node_id);
+        listed.is_some_and(|listed| {
+            listed.zone == announced.zone && listed.protocol == announced.protocol
+        })
     }
 
     /// Finds the current addresses of the other members. All of them may have new addresses, as

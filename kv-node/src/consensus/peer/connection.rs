@@ -11,7 +11,7 @@
 
 use std::{error::Error, time::Duration};
 
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use kv_proto::peer::Frame;
 use openraft::{
     OptionalSend, RPCTypes,
@@ -23,7 +23,10 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 
@@ -33,6 +36,7 @@ use super::{
     flow::AppendFlow,
     log_headers::{self, request_with_summary},
     network::{Client, Network},
+    release_gate::ReleaseGate,
 };
 use crate::{
     consensus::raft::{
@@ -97,6 +101,11 @@ impl Connection {
 
     pub(crate) fn snapshot_transfers(&self) -> &SnapshotTransfers {
         self.network.snapshot_transfers()
+    }
+
+    /// Notes that the peer has installed a snapshot, so that it is not sent another one.
+    pub(crate) fn record_installed_snapshot(&self) {
+        self.network.held_followers().remove(self.target);
     }
 
     /// The gRPC client. Reconnects first if the member's addresses have changed.
@@ -199,9 +208,9 @@ pub(crate) async fn open_append_stream(
     frames: impl IntoStreamingRequest<Message = Frame>,
     timeout: Duration,
     history: &TermHistory,
-) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
+) -> Result<Response<Streaming<Frame>>, RPCError<TypeConfig>> {
     match tokio::time::timeout(timeout, client.append(frames)).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) => Err(handle_rejection(&status, history)),
         Err(_) => Err(rpc_error(&Status::unavailable("no answer"))),
     }
@@ -265,9 +274,6 @@ impl Connection {
         let Some(request) = input.next().await else {
             return Ok(Box::pin(futures::stream::empty()));
         };
-        let frame = Frame {
-            payload: format::encode(&request).map_err(|e| network_error(&e))?,
-        };
 
         // A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged, through
         // either AppendEntries or a snapshot.
@@ -288,17 +294,17 @@ impl Connection {
         if !is_stream_open {
             let summary = self.summary_as_leader(term)?;
             self.heartbeats = Some(HeartbeatStream::open(
+                self.network.clone(),
                 client,
+                self.target,
                 term,
                 summary,
-                self.network.history().clone(),
-                timeout,
             ));
         }
 
         let heartbeat_stream = self.heartbeats.get_or_insert_default();
         let sent_at = Instant::now();
-        let response = heartbeat_stream.send(frame, timeout).await;
+        let response = heartbeat_stream.send(request, timeout).await;
         let response = track_acknowledgement(self.network.promises(), self.target, term, response);
         self.network
             .record_heartbeat(self.target, response.is_ok().then(|| sent_at.elapsed()));
@@ -347,6 +353,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let cancel_guard = cancel.drop_guard();
 
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
+            let (gate_sender, gate) = oneshot::channel();
+            let requests = pass_through_gate(requests, gate);
             // A request that cannot be encoded ends the stream. openraft gets no response and
             // retries.
             let frames = flow
@@ -373,7 +381,16 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let responses =
                 open_append_stream(&mut client, request, timeout, self.network.history()).await?;
 
-            let responses = extract_notices(responses, flow.clone());
+            let mut gate =
+                ReleaseGate::new(self.network.clone(), client, target, responses.metadata());
+            if gate.check_if_held().await {
+                let held = Status::unavailable("the peer's release cannot read the log");
+                return Err(rpc_error(&held));
+            }
+            // The receiver is gone only if the stream has failed, which its responses report.
+            let _ = gate_sender.send(gate);
+
+            let responses = extract_notices(responses.into_inner(), flow.clone());
             let log = self.network.log_extent().subscribe();
             #[expect(
                 clippy::result_large_err,
@@ -386,6 +403,23 @@ impl NetStreamAppend<TypeConfig> for Connection {
             Ok(Box::pin(responses.inspect(move |_| flow.record_response())) as BoxStream<'s, _>)
         })
     }
+}
+
+/// Yields no request until the follower has stated its version, and ends at the first one that the
+/// gate does not admit. openraft then opens a new stream.
+fn pass_through_gate(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+    gate: oneshot::Receiver<ReleaseGate>,
+) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>> {
+    let admitted = gate.map(|gate| match gate {
+        Ok(gate) => requests
+            .scan(gate, |gate, request| {
+                std::future::ready(gate.admit(request))
+            })
+            .left_stream(),
+        Err(_) => futures::stream::empty().right_stream(),
+    });
+    Box::pin(admitted.flatten_stream())
 }
 
 /// Passes the follower's notices to `flow`, and yields only the responses.
@@ -532,7 +566,7 @@ where
     let (sender, frames) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {
         let frames = tokio_stream::wrappers::ReceiverStream::new(frames);
-        if let Ok(mut responses) = open_append_stream(
+        if let Ok(responses) = open_append_stream(
             &mut client,
             frames,
             RESPONSE_CHECK_INTERVAL,
@@ -540,6 +574,7 @@ where
         )
         .await
         {
+            let mut responses = responses.into_inner();
             while responses.next().await.is_some() {}
         }
     });

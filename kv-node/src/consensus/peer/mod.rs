@@ -8,6 +8,7 @@
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
 //! | `log_headers` | headers that describe the sender's log, to detect diverged histories |
+//! | `release_gate`, `held_followers` | keep entries from followers whose release cannot read them |
 //! | `resolver` | resolves the host names of peers |
 //! | `deadlines` | timeouts for calls to peers |
 //! | `flow` | delays the announcement of a commit until the next entries are sent |
@@ -21,7 +22,9 @@ pub(crate) mod connection;
 pub(crate) mod deadlines;
 mod delayed_acks;
 mod flow;
+pub(crate) mod held_followers;
 pub(crate) mod log_headers;
 pub(crate) mod network;
+pub(crate) mod release_gate;
 pub(crate) mod resolver;
 pub(crate) mod service;

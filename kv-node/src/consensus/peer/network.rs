@@ -37,6 +37,7 @@ use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 use super::{
     connection::Connection,
     deadlines::{MessageSize, PeerTimeouts},
+    held_followers::HeldFollowers,
     resolver::{self, CachingResolver},
 };
 use crate::{
@@ -215,6 +216,7 @@ pub struct Network {
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     log_extent: Arc<watch::Sender<LogExtent>>,
+    held_followers: HeldFollowers,
 }
 
 /// The members as last seen by this node. openraft keeps using an existing connection when a
@@ -271,6 +273,7 @@ impl Network {
             history: TermHistory::default(),
             round_trips: Arc::default(),
             log_extent: Arc::default(),
+            held_followers: HeldFollowers::default(),
         }
     }
 
@@ -300,6 +303,11 @@ impl Network {
     /// must be purged.
     pub(crate) fn log_extent(&self) -> &Arc<watch::Sender<LogExtent>> {
         &self.log_extent
+    }
+
+    /// The followers that get no entries, because their release cannot read them.
+    pub(crate) fn held_followers(&self) -> &HeldFollowers {
+        &self.held_followers
     }
 
     /// The snapshots being sent to other nodes.

@@ -29,6 +29,7 @@ use super::{
     commit_interest, delayed_acks,
     log_headers::{read_summary, require_caller_follows_leader, set_summary},
     network::{CLUSTER_HEADER, TARGET_HEADER, caller_id},
+    release_gate,
 };
 use crate::{
     consensus::{
@@ -89,6 +90,8 @@ pub struct PeerService {
     pub(crate) snapshot_receiver: SnapshotReceiver,
     pub(crate) transfers: SnapshotTransfers,
     pub(crate) instruments: Instruments,
+    /// The newest version of the protocol whose log entries this node can apply.
+    pub(crate) readable_protocol: u32,
     /// Ends the latest stream of entries from each member, by its ID.
     pub(crate) append_streams: Mutex<BTreeMap<u64, CancellationToken>>,
     /// Ends the streams and all calls into Raft, just before it is shut down.
@@ -210,6 +213,13 @@ impl PeerService {
         let last_log_id = None;
         let is_granted = false;
         Some(VoteResponse::new(vote, last_log_id, is_granted))
+    }
+
+    /// The response that opens a stream of entries or heartbeats.
+    fn open_stream(&self, frames: FrameStream) -> Response<FrameStream> {
+        let mut response = Response::new(frames);
+        release_gate::set_protocol(response.metadata_mut(), self.readable_protocol);
+        response
     }
 
     /// Answers each heartbeat of a stream.
@@ -418,7 +428,7 @@ impl Peer for PeerService {
         let log = self.check_caller_log(&request)?;
         if heartbeats::is_heartbeat_stream(&request) {
             let leader = LeaderStream::new(self, request.into_inner(), log);
-            return Ok(Response::new(self.respond_to_heartbeats(leader)));
+            return Ok(self.open_stream(self.respond_to_heartbeats(leader)));
         }
 
         self.wait_for_raft().await?;
@@ -463,13 +473,13 @@ impl Peer for PeerService {
             .chain(final_error.filter_map(std::future::ready))
             .take_until(cancel.cancelled_owned());
         if !wants_notices {
-            return Ok(Response::new(Box::pin(responses)));
+            return Ok(self.open_stream(Box::pin(responses)));
         }
 
         let commit_interest = self.read_index.commit_interest().clone();
         let hub = self.hub.clone();
         let frames = commit_interest.insert_notices(responses, move || hub.has_watches());
-        Ok(Response::new(Box::pin(frames)))
+        Ok(self.open_stream(Box::pin(frames)))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {

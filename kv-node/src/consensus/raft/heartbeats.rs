@@ -23,12 +23,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use super::{Raft, closing::run_until_shutdown, term_history::TermHistory};
+use super::{Raft, closing::run_until_shutdown};
 use crate::{
     consensus::peer::{
         connection::{AppendRpcResult, decode_append_response, open_append_stream, rpc_error},
         log_headers::request_with_summary,
-        network::Client,
+        network::{Client, Network},
+        release_gate::ReleaseGate,
     },
     format::{
         self,
@@ -58,22 +59,22 @@ type HeartbeatContent = (Vote, Option<LogId>, Option<LogId>);
 pub(crate) struct HeartbeatStream(Option<(mpsc::Sender<HeartbeatRequest>, u64)>);
 
 struct HeartbeatRequest {
-    frame: Frame,
+    heartbeat: AppendEntriesRequest<TypeConfig>,
     reply: oneshot::Sender<AppendRpcResult>,
 }
 
 impl HeartbeatStream {
     /// Opens a stream for the heartbeats of a term. `log` summarizes the leader's log. If the
-    /// follower refuses it as conflicting, that is reported to `history`.
+    /// follower refuses it as conflicting, that is reported to the network's history.
     pub(crate) fn open(
+        network: Network,
         client: Client,
+        follower: u64,
         term: u64,
         log: LogSummary,
-        history: TermHistory,
-        timeout: Duration,
     ) -> HeartbeatStream {
         let (sender, receiver) = mpsc::channel(1);
-        kv_process::spawn(run_stream(client, log, history, receiver, timeout));
+        kv_process::spawn(run_stream(network, client, follower, log, receiver));
         HeartbeatStream(Some((sender, term)))
     }
 
@@ -83,13 +84,20 @@ impl HeartbeatStream {
 
     /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other
     /// heartbeats.
-    pub(crate) async fn send(&mut self, frame: Frame, timeout: Duration) -> AppendRpcResult {
+    pub(crate) async fn send(
+        &mut self,
+        heartbeat: AppendEntriesRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> AppendRpcResult {
         let Some((sender, _)) = &self.0 else {
             return Err(rpc_error(&Status::unavailable("the stream is not open")));
         };
 
         let (reply, receiver) = oneshot::channel();
-        if sender.try_send(HeartbeatRequest { frame, reply }).is_err() {
+        if sender
+            .try_send(HeartbeatRequest { heartbeat, reply })
+            .is_err()
+        {
             return Err(rpc_error(&Status::deadline_exceeded(
                 "earlier heartbeats are still unanswered",
             )));
@@ -105,11 +113,11 @@ impl HeartbeatStream {
 
 /// Sends heartbeats until the stream breaks or the [`HeartbeatStream`] is dropped.
 async fn run_stream(
+    network: Network,
     mut client: Client,
+    follower: u64,
     log: LogSummary,
-    history: TermHistory,
     mut heartbeats: mpsc::Receiver<HeartbeatRequest>,
-    timeout: Duration,
 ) {
     let (frames, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
     let mut request = request_with_summary(ReceiverStream::new(outgoing), Some(&log));
@@ -118,7 +126,9 @@ async fn run_stream(
         tonic::metadata::MetadataValue::from_static("1"),
     );
 
-    let mut responses = match open_append_stream(&mut client, request, timeout, &history).await {
+    let timeout = network.timeouts().call();
+    let responses = match open_append_stream(&mut client, request, timeout, network.history()).await
+    {
         Ok(responses) => responses,
         Err(error) => {
             // Report the error to the first heartbeat. Later ones find the stream closed.
@@ -129,6 +139,9 @@ async fn run_stream(
             return;
         }
     };
+
+    let mut gate = ReleaseGate::new(network, client, follower, responses.metadata());
+    let mut responses = responses.into_inner();
 
     // Responses arrive in the order of the heartbeats.
     let mut in_flight: VecDeque<oneshot::Sender<AppendRpcResult>> = VecDeque::new();
@@ -145,8 +158,12 @@ async fn run_stream(
                 }
             }
             heartbeat = heartbeats.recv(), if in_flight.len() < IN_FLIGHT_MAX => {
-                let Some(HeartbeatRequest { frame, reply }) = heartbeat else { return };
-                if frames.try_send(frame).is_err() {
+                let Some(HeartbeatRequest { mut heartbeat, reply }) = heartbeat else { return };
+                if gate.check_if_held().await {
+                    heartbeat.leader_commit = None;
+                }
+                let Ok(payload) = format::encode(&heartbeat) else { return };
+                if frames.try_send(Frame { payload }).is_err() {
                     return;
                 }
                 in_flight.push_back(reply);

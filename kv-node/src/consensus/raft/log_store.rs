@@ -25,11 +25,11 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use super::term_history::TermHistory;
+use super::{log_protocols::LogProtocols, term_history::TermHistory};
 use crate::{
     format::{
         self,
-        entry::{from_wal, log_id, position, to_commit_mark, to_wal},
+        entry::{from_wal, log_id, position, required_protocol, to_commit_mark, to_wal},
         types::{Entry, LogId, TypeConfig, Vote},
     },
     telemetry::instruments::{Instruments, Stage},
@@ -55,9 +55,11 @@ pub(crate) struct LogExtent {
     /// The index of the last entry that the store had applied when the node started. Entries up to
     /// it are committed, even if `committed` is still lower.
     pub(crate) applied_at_start: u64,
-    /// Some entries up to this index cannot be read, so `node::maintenance::unreadable_log` purges
-    /// them. `None` if no read of committed entries for a follower has failed.
+    /// Some entries up to this index cannot be read, from the disk or by a member's release, so
+    /// `node::maintenance::unreadable_log` purges them.
     pub(crate) unreadable_upto: Option<u64>,
+    /// The versions of the protocol that the entries need.
+    pub(crate) protocols: LogProtocols,
 }
 
 /// The log of one node. Clones share it.
@@ -97,6 +99,9 @@ impl LogStore {
         extent: Arc<watch::Sender<LogExtent>>,
         history: TermHistory,
     ) -> LogStore {
+        let last_index = wal.last().map_or(0, |last| last.index);
+        extent.send_modify(|extent| extent.protocols.unknown_upto = last_index);
+
         LogStore {
             wal,
             instruments,
@@ -322,14 +327,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
         test_only_bug!("flushed-early" => return append_with_early_ack(&self.wal, entries, callback));
         let last_index = entries.last().map_or(0, |entry| entry.position.index);
+        let mut protocols = LogProtocols::default();
+        for entry in &entries {
+            protocols.record(entry.position.index, required_protocol(entry));
+        }
+
         self.instruments.record_stage(Stage::Appended, last_index);
         let instruments = self.instruments.clone();
         self.wal.append(entries, move |result| {
             instruments.record_stage(Stage::Synced, last_index);
             callback.io_completed(result);
         });
-        self.extent
-            .send_modify(|extent| extent.appended = last_index);
+        self.extent.send_modify(|extent| {
+            extent.appended = last_index;
+            extent.protocols.merge(&protocols);
+        });
         Ok(())
     }
 
@@ -349,12 +361,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = last_log_id.map(|id| id.index);
         self.history
             .record_truncation(last_log_id.as_ref().map(position))?;
+        self.extent
+            .send_modify(|extent| extent.protocols.truncate_after(last.unwrap_or(0)));
         wait_until_durable(|done| self.wal.truncate_after(last, done)).await
     }
 
     /// Does not wait for the disk: after a power failure, the log may still contain purged entries,
     /// which is harmless. If the log has failed, the next append returns the error.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        // A snapshot replaces entries that were never in this log.
+        if self.wal.last().is_none_or(|last| last.index < log_id.index) {
+            self.extent
+                .send_modify(|extent| extent.protocols.unknown_upto = log_id.index);
+        }
+
         self.wal.purge(position(&log_id), |_| {});
         Ok(())
     }

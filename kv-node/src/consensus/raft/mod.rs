@@ -5,6 +5,7 @@
 //! | `closing` | ends calls into Raft before shutdown |
 //! | `forks`, `term_history` | detect members whose committed logs conflict |
 //! | `guards` | works around a bug in leaders of older releases |
+//! | `log_protocols` | tracks the log entries that earlier releases cannot read |
 //! | `promises` | remembers what peers have acknowledged, to detect a rolled-back disk |
 //! | `term_ack` | confirms leadership from a follower's read request, without heartbeats |
 //!
@@ -34,6 +35,7 @@ pub(crate) mod guards;
 pub(crate) mod heartbeats;
 pub(crate) mod leader;
 pub(crate) mod leader_changes;
+pub(crate) mod log_protocols;
 pub(crate) mod log_store;
 pub(crate) mod promises;
 pub(crate) mod roles;

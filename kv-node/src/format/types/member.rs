@@ -6,8 +6,8 @@
 //! since the update. Other nodes keep calling the former URLs until the node has been found at the
 //! new ones (`cluster::membership::moves`).
 //!
-//! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks, so a
-//! cluster that uses no new field can still be downgraded.
+//! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks. Releases
+//! since 0.1.1 read that version, and preserve the fields that they do not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +50,10 @@ pub struct Member {
     /// Whether a leader has found that its history has forked from the cluster's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_forked: bool,
+    /// The version of the protocol that its node has announced, see `cluster::versions`. Releases
+    /// before 0.1.6 announce none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<u32>,
     /// Fields of later releases, preserved unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, serde_json::Value>,
@@ -59,6 +63,11 @@ impl Member {
     /// Whether a node has ever started as this member.
     pub(crate) fn is_started(&self) -> bool {
         !self.name.is_empty()
+    }
+
+    /// Whether its node has ever described itself. A founder has a name even before that.
+    pub(crate) fn has_announced_itself(&self) -> bool {
+        !self.client_urls.is_empty()
     }
 
     /// Whether `peer_urls` contains any of its peer URLs.

@@ -12,6 +12,7 @@ pub(crate) mod format;
 pub(crate) mod log_size;
 pub(crate) mod repair;
 pub(crate) mod retention;
+pub(crate) mod rollback;
 pub(crate) mod schedule;
 pub(crate) mod scrub;
 pub(crate) mod sweep;

@@ -1,5 +1,5 @@
-//! Purges log entries that a follower needs but the leader cannot read from its disk. The follower
-//! then gets a snapshot instead.
+//! Purges log entries that the leader cannot read from its disk, or that a member's release cannot
+//! read (see [`super::rollback`]). A follower that needs them gets a snapshot instead.
 
 use std::time::Duration;
 

@@ -64,6 +64,10 @@ pub(super) struct Evidence {
     /// subdirectories of one `--data-dir`. Releases before 0.1.5 do not report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) shares_data_dir: bool,
+    /// The IDs of the followers to which this leader sends no entries, because their release cannot
+    /// read them. Releases before 0.1.6 do not report it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) held_followers: Vec<String>,
 }
 
 /// The storage faults that fail a readiness check, and that are reported as separate problems.

@@ -75,6 +75,8 @@ codes! {
     ClientCertificateExpires "client-certificate-expires"
     SettingsDiffer "settings-differ"
     ReleasesDiffer "releases-differ"
+    // A member cannot catch up from the log, because its release cannot read it.
+    ReleaseTooOld "release-too-old"
     // `--compatible-with` keeps newer formats and features disabled.
     FormatsHeldBack "formats-held-back"
     // Any problem with the archive, or with standby replication, respectively.
@@ -111,6 +113,7 @@ impl Code {
                 | InodesLow
                 | OtherCluster
                 | HistoryForked
+                | ReleaseTooOld
                 | ConnectionsRejected
         )
     }

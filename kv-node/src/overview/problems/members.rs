@@ -215,11 +215,11 @@ pub(super) fn check_readiness(input: &DiagnosisInput<'_>, existing: &[Finding]) 
         let checks = checks.filter(|(check, _)| match *check {
             // These concern the whole cluster, and have their own findings.
             "leader" | "standby" | "archive" | "archive_access" => false,
-            // Lag is only reported if no disk fault or fork explains it.
+            // Lag is only reported if no disk fault, fork or rollback explains it.
             "caught_up" => !existing.iter().any(|finding| {
                 matches!(
                     finding.code,
-                    Code::DiskStalled | Code::DiskFull | Code::HistoryForked
+                    Code::DiskStalled | Code::DiskFull | Code::HistoryForked | Code::ReleaseTooOld
                 ) && finding.involves(&member.id)
             }),
             _ => true,

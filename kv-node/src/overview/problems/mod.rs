@@ -66,6 +66,7 @@ pub(super) fn diagnose(
     findings.extend(network::diagnose(input));
     findings.extend(machines::diagnose(input));
     findings.extend(space::diagnose(input));
+    findings.extend(settings::check_held_followers(input));
     findings.extend(members::check_readiness(input, &findings));
     findings.extend(members::check_unexplained_failures(input, &findings));
     findings.extend(certificates::diagnose(input));

@@ -40,6 +40,30 @@ pub(super) fn diagnose(
         .collect()
 }
 
+/// Reports each member that the leader cannot bring up to date from its log.
+pub(super) fn check_held_followers(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    let held: BTreeSet<&str> = input
+        .reporters()
+        .flat_map(|reporter| &reporter.evidence.held_followers)
+        .map(String::as_str)
+        .collect();
+
+    let findings = held.into_iter().map(|id| {
+        let name = input.member_name(id);
+        Finding::warning(
+            Code::ReleaseTooOld,
+            format!("{name} runs an earlier release that cannot read the log, so it stores no writes"),
+            format!(
+                "Do not stop or roll back another member until {name} is healthy. The leader sends it a snapshot if the \
+                 other members have a quorum. If they do not, start the newer release on {name} again, with \
+                 --compatible-with and the earlier release, and roll it back once it is healthy."
+            ),
+        )
+        .with_culprits([id])
+    });
+    findings.collect()
+}
+
 fn check_flag(input: &DiagnosisInput<'_>, flag: &str) -> Option<Finding> {
     let mut ids_by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for reporter in input.reporters() {

@@ -348,6 +348,7 @@ impl Running {
             peer_urls: settings.peer_urls.clone(),
             client_urls: settings.client_urls.clone(),
             zone: settings.zone.clone(),
+            protocol: Some(settings.formats.protocol),
             ..Member::default()
         };
         let local_node = Arc::new(Mutex::new(LocalNode::new(

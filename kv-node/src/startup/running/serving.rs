@@ -34,7 +34,7 @@ use crate::{
         Ids, Node, archiver,
         maintenance::{
             alarms, allowance, compaction, corruption, erase, forks, format, log_size,
-            repair::Repairer, schedule, scrub, sweep, unreadable_log,
+            repair::Repairer, rollback, schedule, scrub, sweep, unreadable_log,
         },
         replication, tokens,
     },
@@ -133,6 +133,7 @@ impl Running {
             snapshot_receiver: SnapshotReceiver::default(),
             transfers: deps.network.snapshot_transfers().clone(),
             instruments: inner.instruments.clone(),
+            readable_protocol: self.settings.readable_protocol(),
             append_streams: Default::default(),
             stop: closing::shutdown_token(&inner.raft),
         };
@@ -422,6 +423,11 @@ impl Running {
         );
 
         tasks::spawn(node, "protocol-versions", inner.releases.clone().run());
+        tasks::spawn(
+            node,
+            "rollback",
+            rollback::run(node.clone(), deps.network.clone()),
+        );
         tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));
 
         let expiry = LeaseExpirer {

@@ -25,11 +25,16 @@ struct Fixture {
 
 impl Fixture {
     async fn start(world: &World) -> Fixture {
+        Fixture::start_with_flags(world, "").await
+    }
+
+    async fn start_with_flags(world: &World, flags: &str) -> Fixture {
         let clock = Arc::new(Mutex::new(Duration::ZERO));
         let clock_for_nodes = clock.clone();
         let now = Arc::new(move || *clock_for_nodes.lock());
         let (machines, founders) = (3, 3);
         let cluster = TestCluster::new(world, machines, founders)
+            .with_flags(flags)
             .with_env(move |env| env.monotonic = now.clone());
         let nodes = cluster.bootstrap().await;
         Fixture {
@@ -264,10 +269,8 @@ fn a_leader_without_a_quorum_renews_nothing() {
     });
 }
 
-/// A member that has never been contacted may run the previous release, which learns of renewals
-/// only from the log.
 #[test]
-fn renewals_go_through_the_log_while_a_member_is_unknown() {
+fn renewals_stay_out_of_the_log_beside_a_member_that_has_not_started() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
         fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
@@ -277,6 +280,22 @@ fn renewals_go_through_the_log_while_a_member_is_unknown() {
             .add_member(absent_host, is_learner)
             .await
             .unwrap();
+
+        let before = fixture.wait_until_settled().await;
+        for server in &fixture.nodes {
+            fixture.advance_clock(TTL / 4);
+            assert_eq!(server.renew_lease(LEASE_ID).await, TTL_S);
+        }
+        assert_eq!(fixture.wait_until_settled().await, before);
+    });
+}
+
+/// Release 0.1.1 learns of renewals only from the log.
+#[test]
+fn renewals_go_through_the_log_while_a_member_runs_0_1_1() {
+    simulate(async |world| {
+        let fixture = Fixture::start_with_flags(world, "--compatible-with=0.1.1").await;
+        fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
 
         for server in &fixture.nodes {
             fixture.advance_clock(TTL / 4);

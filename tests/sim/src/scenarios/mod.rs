@@ -22,6 +22,7 @@ mod own_writes;
 mod partition;
 mod process;
 mod progress;
+mod releases;
 mod restores;
 mod rolled_back;
 mod running_node;

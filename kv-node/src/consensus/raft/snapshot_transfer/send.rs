@@ -288,7 +288,10 @@ impl NetSnapshot<TypeConfig> for Connection {
             Err(status) => status.code() == Code::DataLoss,
         };
         match response {
-            Ok(frame) => Ok(format::decode(&frame.payload).map_err(|e| network_error(&e))?),
+            Ok(frame) => {
+                self.record_installed_snapshot();
+                Ok(format::decode(&frame.payload).map_err(|e| network_error(&e))?)
+            }
             Err(status) => Err(rpc_error(&status).into()),
         }
     }
