@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
+from launcher.applications import UNDO_WARNING, Applications
 from launcher.minio import Minio
 from launcher.processes import Failure
 
@@ -62,6 +63,9 @@ class ClusterPair:
         self._archive_path = ""
         # The writes that the standby and the archive both had at the last `check_replication`.
         self._replicated_writes: list[Write] = []
+        self._applications: Applications | None = None
+        # Whether a command has warned that it discards the history, since the last check.
+        self._may_lose_history = False
         self.processes.checks.append(self.load.check)
 
     @property
@@ -73,7 +77,9 @@ class ClusterPair:
         return self.minio.folder(f"{self._archive_path}/{timeline:04}")
 
     def create_clusters(self) -> None:
-        """Sets up two new clusters, with a new archive."""
+        """Sets up two new clusters, with a new archive and new applications."""
+        if self._applications:
+            self._applications.stop()
         for site in (self.primary, self.standby):
             site.wipe()
             self.load.wait_for_pending_response(site)
@@ -83,6 +89,7 @@ class ClusterPair:
         self.primary.flags = {"archive": self.archive_url}
         self.primary.start_all_without_waiting()
         self.wait_for_writes()
+        self._applications = Applications(self.processes, lambda: self.primary.nodes)
 
         self.rebuild_standby()
         self.check_replication()
@@ -136,9 +143,16 @@ class ClusterPair:
         )
 
     def check_replication(self) -> None:
-        """Checks the primary's contents, and that the standby and the archive keep up with it."""
+        """Checks the primary's contents and applications, and that the standby and the archive keep
+        up with it.
+        """
         # A drill may have suspended MinIO, which stores the archive, for a while.
         self.minio.wait_until_resumed()
+        if self._applications:
+            self._applications.check(self._may_lose_history)
+        self._may_lose_history = False
+
+        # These writes follow those of the applications, which are therefore awaited too.
         self.wait_for_writes()
         writes = self.ledger.writes()
         self.require_contents(f"the primary {self.primary.name}", writes, self.primary.contents())
@@ -201,6 +215,7 @@ class ClusterPair:
     def force_promotion(self, site: Site) -> None:
         result = self.commands.wait_for_result(site.start_promotion("--force", "--yes"))
         require_ok(f"`standby promote --force` on {site.name}", result)
+        self._may_lose_history |= bool(UNDO_WARNING.search(result.text))
 
     def take_over_by_force(self, archived_revision: int) -> None:
         """Promotes the standby of a primary that is down, and discards the writes that this loses.

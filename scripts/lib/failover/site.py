@@ -5,7 +5,7 @@ from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
 
-from launcher import site
+from launcher import applications, site
 from launcher.client import ALL_KEYS, to_base64
 from launcher.node import Node, flag_arguments
 from launcher.processes import Failure, Process
@@ -91,6 +91,9 @@ class Site(site.Site):
         found = {}
         for kv in response.get("kvs", []):
             key = b64decode(kv["key"]).decode()
+            # The applications check their own keys.
+            if key.startswith(applications.PREFIX):
+                continue
             if kv.get("value") != kv["key"]:
                 raise Failure(f"{self.name} has a wrong value for {key}: {kv}")
             found[f"key {key}"] = int(kv["mod_revision"])

@@ -81,15 +81,8 @@ class Client:
     def call(
         self, method: str, path: str, body: object = None, token: str | None = None
     ) -> Response:
-        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers = {"Content-Type": content_type}
-        if token:
-            headers["Authorization"] = f"Bearer {token}"
-
         try:
-            self._connection.request(
-                method, path, None if body is None else json.dumps(body).encode(), headers
-            )
+            self._send(method, path, body, token)
             response = self._connection.getresponse()
             return Response(response.status, response.read().decode(errors="replace"))
         except CONNECTION_ERRORS as error:
@@ -120,19 +113,30 @@ class Client:
     def close(self) -> None:
         self._connection.close()
 
-    def stream(self, path: str) -> Iterator[Any]:
+    def stream(self, path: str, body: object = None, token: str | None = None) -> Iterator[Any]:
         """Yields each line of a streamed response as JSON, until the stream ends or fails."""
+        method = "GET" if body is None else "POST"
         try:
-            self._connection.request("GET", path)
+            self._send(method, path, body, token)
             response = self._connection.getresponse()
             if response.status != 200:
                 error_response = Response(response.status, response.read().decode(errors="replace"))
                 if error_response.is_outage:
                     return
-                raise Failure(f"GET {path}: {error_response}")
+                raise Failure(f"{method} {path}: {error_response}")
             while (line := response.readline()).endswith(b"\n"):
                 yield json.loads(line)
         except CONNECTION_ERRORS:
             return
         finally:
             self._connection.close()
+
+    def _send(self, method: str, path: str, body: object, token: str | None) -> None:
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Content-Type": content_type}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
+
+        self._connection.request(
+            method, path, None if body is None else json.dumps(body).encode(), headers
+        )

@@ -10,8 +10,10 @@ from dataclasses import dataclass, field
 from launcher.processes import ROOT, Failure
 
 PAGE = ROOT / "docs/operating/runbooks.md"
-# Headings that only group runbooks.
-GROUP_HEADINGS = ("Nodes", "Balancers")
+# The section that lists the findings with a command. A unit test of the node keeps it complete.
+SUGGESTED_COMMANDS_HEADING = "Suggested commands"
+# Headings of sections that are no runbooks.
+OTHER_HEADINGS = (SUGGESTED_COMMANDS_HEADING, "Nodes", "Balancers")
 # Code in running text is a command if it begins with one of these.
 PROGRAMS = (
     "quorate",
@@ -61,6 +63,21 @@ class Runbook:
         self._covered_commands.add(command)
         return command
 
+    def find_command(self, beginning: str, link: str) -> str:
+        """The first command of a linked section that begins with this text."""
+        for command in _commands(_linked_section(link)):
+            if command.startswith(beginning):
+                return command
+        raise Failure(f"{link} has no command `{beginning}`")
+
+    def text_around(self, command: str, link: str | None = None) -> str:
+        """What an operator has read on reaching a command: its section, up to the end of its
+        paragraph.
+        """
+        text = _linked_section(link) if link else self.text
+        end = text.find("\n\n", max(text.find(command), 0))
+        return text if end < 0 else text[:end]
+
     def code_block_lines(self, language: str) -> list[str]:
         return _code_block_lines(self.text, language)
 
@@ -74,8 +91,14 @@ def read() -> list[Runbook]:
     return [
         Runbook(heading, text)
         for heading, text in _sections(PAGE.read_text())
-        if heading not in GROUP_HEADINGS
+        if heading not in OTHER_HEADINGS
     ]
+
+
+def findings_with_commands() -> set[str]:
+    table = dict(_sections(PAGE.read_text()))[SUGGESTED_COMMANDS_HEADING]
+    first_cells = re.findall(r"^\| (`.+?) \|", table, flags=re.MULTILINE)
+    return {code for cell in first_cells for code in _code_spans(cell)}
 
 
 def _sections(page: str) -> list[tuple[str, str]]:

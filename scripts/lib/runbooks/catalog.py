@@ -22,6 +22,8 @@ class Scenario:
     steps: Steps
     needs_root: bool
     programs: tuple[str, ...]
+    # The codes of the findings whose printed commands the scenario must run.
+    findings: tuple[str, ...]
 
     @property
     def name(self) -> str:
@@ -31,14 +33,16 @@ class Scenario:
 SCENARIOS: dict[str, list[Scenario]] = {}
 
 
-def scenario(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
+def scenario(
+    heading: str, *programs: str, needs_root: bool = False, findings: tuple[str, ...] = ()
+) -> Callable[[Steps], Steps]:
     """Registers a function as a scenario of the runbook with this heading.
 
     `programs` are the tools that the scenario needs, and that a minimal system may not have.
     """
 
     def register(steps: Steps) -> Steps:
-        SCENARIOS.setdefault(heading, []).append(Scenario(steps, needs_root, programs))
+        SCENARIOS.setdefault(heading, []).append(Scenario(steps, needs_root, programs, findings))
         return steps
 
     return register

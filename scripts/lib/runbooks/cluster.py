@@ -1,5 +1,7 @@
 """The cluster of a drill, which is the test of one runbook."""
 
+from collections.abc import Callable
+
 from launcher.node import Flags, Node
 from launcher.site import Site
 
@@ -9,6 +11,14 @@ class DrillCluster(Site):
 
     start_seconds_max = 90
     call_seconds_max = 5
+    # Is called once, when the cluster is ready for the first time.
+    on_first_start: Callable[["DrillCluster"], None] | None = None
+
+    def wait_until_ready(self) -> None:
+        super().wait_until_ready()
+        if on_first_start := self.on_first_start:
+            self.on_first_start = None
+            on_first_start(self)
 
     def start_and_wait_for_exit(self, node: Node) -> int | None:
         """Returns the exit code."""

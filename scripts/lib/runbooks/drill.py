@@ -1,12 +1,19 @@
-"""A drill tests a runbook by causing its problem, and then following it as an operator would."""
+"""A drill tests a runbook by causing its problem, and then following it as an operator would.
+
+Well-behaved applications use the cluster meanwhile, and must be unharmed at the end. The only
+exception is the history, if the advice has said that it discards it.
+"""
 
 import json
+import os
 import re
 import subprocess
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from launcher import applications
+from launcher.applications import UNDO_WARNING, Applications
 from launcher.network import Network
 from launcher.node import Flags, Node
 from launcher.processes import Failure, Process, Processes, WaitTimeout, log_progress
@@ -17,6 +24,8 @@ from .cluster import DrillCluster
 # This timeout only ends a drill that is stuck.
 WAIT_SECONDS_MAX = 90
 POLL_SECONDS = 0.3
+# A warning about the history counts only if it comes with one of these commands.
+MAY_DISCARD_HISTORY = re.compile(r"quorate (compact|standby promote|snapshot restore)")
 
 
 @dataclass(frozen=True)
@@ -25,6 +34,14 @@ class CommandResult:
     stdout: str
     # Standard output, followed by standard error.
     text: str
+
+
+@dataclass(frozen=True)
+class Advice:
+    """A command that Quorate or a runbook suggests, and the text that came with it."""
+
+    text: str
+    command: str
 
 
 class Drill:
@@ -42,6 +59,10 @@ class Drill:
         self.quorate = quorate
         # The environment of the operator's shell.
         self.env = dict(env)
+        # The codes of the findings whose commands have been run.
+        self.followed_findings: set[str] = set()
+        self._applications: Applications | None = None
+        self._may_lose_history = False
         self._network = network
         self._last_output = ""
 
@@ -52,10 +73,12 @@ class Drill:
         size: int = 3,
         prefix: str = "n",
         has_network: bool = False,
+        has_applications: bool = True,
     ) -> DrillCluster:
         """Creates a cluster without starting it, and points all later commands at it.
 
         With `has_network`, each member gets a network namespace, so that its links can be impaired.
+        With `has_applications`, the applications start as soon as the cluster is ready.
         """
         names = [f"{prefix}{number + 1}" for number in range(size)]
         cluster = DrillCluster(
@@ -65,11 +88,100 @@ class Drill:
             self._network if has_network else None,
         )
         cluster.flags = flags or {}
+        if has_applications:
+            cluster.on_first_start = self.start_applications
         self.use_endpoints_of(cluster)
         return cluster
 
     def use_endpoints_of(self, cluster: DrillCluster) -> None:
         self.env["ETCDCTL_ENDPOINTS"] = cluster.endpoints
+
+    @property
+    def applications(self) -> Applications:
+        if not self._applications:
+            raise Failure("this drill has no applications")
+        return self._applications
+
+    def start_applications(self, cluster: DrillCluster, logs_in: bool = False) -> None:
+        """With `logs_in`, they use the user that `add_application_user` has created."""
+        self._applications = Applications(self.processes, lambda: cluster.nodes, logs_in)
+
+    def move_applications(self, cluster: DrillCluster) -> None:
+        """Gives the running applications other endpoints, as a proxy or DNS would."""
+        self.applications.gateway.nodes = lambda: cluster.nodes
+
+    def accept_loss_of_history(self) -> None:
+        self._may_lose_history = True
+
+    def add_application_user(self) -> None:
+        user = applications.USER
+        self.run_shell(
+            f"quorate user add {user}:{applications.PASSWORD} && quorate role add {user} && "
+            f"quorate role grant-permission {user} readwrite '' --prefix && "
+            f"quorate user grant-role {user} {user}"
+        )
+
+    def check_applications(self) -> None:
+        """Fails if the applications have lost anything that the advice did not announce."""
+        if self._applications:
+            self._applications.check(self._may_lose_history)
+
+    def wait_for_advice(self, code: str, command_pattern: str = "") -> Advice:
+        """Waits until `quorate status` prints a finding with a command that matches the pattern."""
+
+        def read_advice() -> Advice | None:
+            status = json.loads(self.try_shell("quorate status -w json").stdout or "{}")
+            text = self.try_shell("quorate status").stdout
+            for problem in status.get("problems", []):
+                if problem["code"] != code:
+                    continue
+                # Only the text has the connection flags. The JSON tells where the command begins.
+                fix_end = re.escape(problem["fix"].split("`")[-1])
+                printed = re.search(rf"\[{code}\]\n(?:  .*\n)*?  .*{fix_end} (.+)", text)
+                if printed and re.search(command_pattern, printed[1]):
+                    return Advice(printed[0], printed[1])
+            return None
+
+        advice = self.processes.poll(
+            f"`quorate status` suggests a command for {code}",
+            read_advice,
+            poll_seconds=POLL_SECONDS,
+            seconds_max=WAIT_SECONDS_MAX,
+            explain=lambda _: f"\n{self._last_output}",
+        )
+        self._append_to_transcript()
+        self.followed_findings.add(code)
+        assert advice
+        return advice
+
+    def find_advice(self, output: str, beginning: str) -> Advice:
+        """The command with this beginning in an output. It ends at a backquote or with its line."""
+        found = re.search(rf"{re.escape(beginning)}[^`\n]*", output)
+        if not found:
+            raise Failure(f"the output does not suggest `{beginning}`:\n{output}")
+        return Advice(output, found[0])
+
+    def follow(
+        self, advice: Advice, placeholders: Mapping[str, object] | None = None, *, code: int = 0
+    ) -> str:
+        """Runs a printed command in a terminal, confirms it if asked, and returns the output."""
+        self._note_warning(advice)
+        line = _fill_placeholders(advice.command, placeholders)
+        keyboard, terminal = os.openpty()
+        try:
+            os.write(keyboard, b"y\n")
+            # Without a controlling terminal, prompts use this one and not that of the real user.
+            outcome = self.try_shell(f"{{ {line}; }} <{os.ttyname(terminal)}", is_detached=True)
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+
+        self._append_to_transcript()
+        self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
+        return outcome.text
+
+    def follow_finding(self, code: str, command_pattern: str = "") -> str:
+        return self.follow(self.wait_for_advice(code, command_pattern))
 
     def run_from_runbook(
         self,
@@ -85,6 +197,7 @@ class Drill:
         `placeholders` maps parts of the command to their replacements. With `link`, the command is
         in the section to which the runbook links.
         """
+        self._note_warning(Advice(self.runbook.text_around(command, link), command))
         return self.run_shell(
             _fill_placeholders(self.runbook.require_command(command, link), placeholders),
             code=code,
@@ -159,7 +272,7 @@ class Drill:
         self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
         return outcome.stdout
 
-    def try_shell(self, line: str, stdin: str = "") -> CommandResult:
+    def try_shell(self, line: str, stdin: str = "", is_detached: bool = False) -> CommandResult:
         """Runs a shell command, which may fail."""
         command = ["bash", "-c", line]
         try:
@@ -172,6 +285,7 @@ class Drill:
                 text=True,
                 timeout=WAIT_SECONDS_MAX,
                 check=False,
+                start_new_session=is_detached,
             )
         except subprocess.TimeoutExpired:
             raise WaitTimeout(f"`{line}` does not end") from None
@@ -221,6 +335,10 @@ class Drill:
         self.wait("`quorate status` has no problems", is_healthy)
         if takes_writes:
             self.run_shell("quorate put drill done")
+
+    def _note_warning(self, advice: Advice) -> None:
+        if MAY_DISCARD_HISTORY.search(advice.command) and UNDO_WARNING.search(advice.text):
+            self.accept_loss_of_history()
 
     def _culprit_names(self, code: str) -> set[str]:
         status = json.loads(

@@ -44,7 +44,7 @@ def main(description: str | None) -> int:
     parser.add_argument(
         "--list",
         action="store_true",
-        help="only check that each runbook has a drill, and list them",
+        help="only check that each runbook and suggested command has a drill, and list them",
     )
     parser.add_argument(
         "--out",
@@ -85,9 +85,21 @@ def _mismatches(runbooks: list[Runbook]) -> list[str]:
         {runbook.heading for runbook in runbooks},
         {*SCENARIOS, *UNTESTABLE_RUNBOOKS},
     )
+    findings = book.findings_with_commands()
+    drilled = {
+        code
+        for scenarios in SCENARIOS.values()
+        for scenario in scenarios
+        for code in scenario.findings
+    }
     return [
         *(f"the runbook {heading} has no drill" for heading in sorted(headings - registered)),
         *(f"the drill {heading} has no runbook" for heading in sorted(registered - headings)),
+        *(
+            f"no drill runs the command of the finding {code}"
+            for code in sorted(findings - drilled)
+        ),
+        *(f"the runbooks do not list the command of {code}" for code in sorted(drilled - findings)),
     ]
 
 
@@ -172,7 +184,11 @@ def _run_scenario(context: RunContext, runbook: Runbook, scenario: Scenario) -> 
     failure_summary = None
     with temporary_processes("drill", context.env) as processes:
         try:
-            scenario.steps(Drill(runbook, processes, context.quorate, context.network, context.env))
+            drill = Drill(runbook, processes, context.quorate, context.network, context.env)
+            scenario.steps(drill)
+            drill.check_applications()
+            if missing := set(scenario.findings) - drill.followed_findings:
+                raise Failure(f"it does not run the command of {', '.join(sorted(missing))}")
         except Failure as failure:
             log_progress(f"    FAILED: {failure}")
             failure_summary = f"{scenario.name}: {str(failure).splitlines()[0]}"

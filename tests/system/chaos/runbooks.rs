@@ -1,7 +1,8 @@
-//! The short form of `scripts/chaos/runbooks`, which also fails if any runbook has no drill.
+//! The short form of `scripts/chaos/runbooks`, which also fails if any runbook, or any finding with
+//! a command, has no drill.
 //!
 //! A *drill* provokes the problem of an alert, and follows the alert's runbook until the cluster is
-//! healthy again.
+//! healthy again. Well-behaved applications use the cluster meanwhile, and must not be harmed.
 
 use std::process::Command;
 
@@ -27,7 +28,7 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     .env("QUORATE_BINARY", quorate_path())
     .args([
         "--only",
-        "QuorateFinding,QuorateNoFailureTolerance",
+        "QuorateNoFailureTolerance,QuoratePrefixQuotaNearlyFull",
         "--out",
     ])
     .arg(out.path())

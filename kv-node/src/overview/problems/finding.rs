@@ -85,6 +85,29 @@ codes! {
 }
 
 impl Code {
+    /// Whether the finding may suggest a command. `docs/operating/runbooks.md` must then say what
+    /// that destroys, and `scripts/chaos/runbooks` must run it beside well-behaved applications.
+    fn may_have_command(self) -> bool {
+        use Code::*;
+        matches!(
+            self,
+            NoLeader
+                | MemberDown
+                | MemberUnreachable
+                | MemberNotReady
+                | StoreDamaged
+                | DataDiffer
+                | DiskFull
+                | QuotaFull
+                | QuotaFillsUp
+                | PrefixQuota
+                | LimitReached
+                | LeakedLeases
+                | NeverCompacted
+                | Standby
+        )
+    }
+
     /// Whether the finding's culprit must not be called healthy. A forecast is no fault yet, and
     /// flags differ during any rolling restart that changes them, which waits for healthy members.
     pub(in crate::overview) fn impairs_health(self) -> bool {
@@ -166,6 +189,11 @@ impl Finding {
     }
 
     pub(super) fn with_command(mut self, command: impl Into<String>) -> Finding {
+        debug_assert!(
+            self.code.may_have_command(),
+            "the command of {:?} needs a drill: see `may_have_command`",
+            self.code
+        );
         self.problem.command = Some(command.into());
         self
     }
@@ -225,6 +253,24 @@ mod tests {
             .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
         let mut listed: Vec<&str> = rows.map(|(code, _)| code).collect();
         let mut codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
+
+        listed.sort_unstable();
+        codes.sort_unstable();
+        assert_eq!(listed, codes);
+    }
+
+    /// `scripts/chaos/runbooks` fails if a code in this table has no drill.
+    #[test]
+    fn runbooks_list_exactly_the_codes_with_commands() {
+        let page = include_str!("../../../../docs/operating/runbooks.md");
+        let first_cells = page
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+        let mut listed: Vec<&str> = first_cells
+            .flat_map(|(cell, _)| cell.split("`, `"))
+            .collect();
+        let with_command = Code::ALL.iter().filter(|code| code.may_have_command());
+        let mut codes: Vec<&str> = with_command.map(|code| code.name()).collect();
 
         listed.sort_unstable();
         codes.sort_unstable();

@@ -128,6 +128,8 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     for _ in range(10):
         leader.must_put("key")
 
+    # This is the fault and not advice, so the applications have to accept it.
+    drill.accept_loss_of_history()
     # Only the member that receives a physical compaction gives up unarchived revisions.
     revision = "$(quorate get key -w json | jq .header.revision)"
     drill.run_shell(f'quorate --endpoints {leader.client_url} compact --physical "{revision}"')
@@ -146,9 +148,14 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     drill.wait_until_healthy()
 
 
-def _start_primary_and_standby(drill: Drill) -> tuple[DrillCluster, DrillCluster]:
-    primary = drill.create_cluster(size=1, prefix="east").start_all()
-    standby = drill.create_cluster({"standby-of": primary.endpoints}, size=1, prefix="west")
+def _start_primary_and_standby(
+    drill: Drill, has_applications: bool = True
+) -> tuple[DrillCluster, DrillCluster]:
+    primary = drill.create_cluster(size=1, prefix="east", has_applications=has_applications)
+    primary.start_all()
+    standby = drill.create_cluster(
+        {"standby-of": primary.endpoints}, size=1, prefix="west", has_applications=False
+    )
     # Commands now go to the standby, because it is the cluster that was created last.
     standby.start_node(standby.nodes[0])
     _check_standby_follows(drill, primary, key="first")
@@ -174,7 +181,8 @@ def _check_standby_lags(drill: Drill, standby: DrillCluster, reason: str) -> Non
 
 @scenario("QuorateStandbyBehind")
 def the_primary_is_down_and_later_replaced(drill: Drill) -> None:
-    primary, standby = _start_primary_and_standby(drill)
+    # The primary is emptied on purpose, which no application survives.
+    primary, standby = _start_primary_and_standby(drill, has_applications=False)
     primary.stop(primary.nodes[0])
     _check_standby_lags(drill, standby, "no endpoint reachable")
     primary.start_all()
@@ -189,6 +197,7 @@ def the_primary_is_down_and_later_replaced(drill: Drill) -> None:
 @scenario("QuorateStandbyBehind")
 def the_primary_has_lost_its_data(drill: Drill) -> None:
     primary, standby = _start_primary_and_standby(drill)
+    drill.move_applications(standby)
     primary.wipe_and_restart()
     _check_standby_lags(drill, standby, "the source has another history")
 
@@ -196,3 +205,21 @@ def the_primary_has_lost_its_data(drill: Drill) -> None:
     drill.run_from_runbook("quorate standby promote --force", {"--force": "--force --yes"})
     drill.wait_until_healthy(voters=1)
     drill.run_shell("quorate get first")
+
+
+@scenario("QuorateStandbyBehind", findings=("standby",))
+def a_migration_is_unfinished(drill: Drill) -> None:
+    source = drill.create_cluster(size=1, prefix="old").start_all()
+    target = drill.create_cluster(size=1, prefix="new", has_applications=False).start_all()
+    copy = drill.processes.start(
+        "migrate", "quorate", "migrate", "--from", source.endpoints, "--endpoints", target.endpoints
+    )
+    copy.may_exit = True
+    advice = drill.wait_for_advice("standby")
+    drill.applications.work()
+
+    drill.follow(advice, {"ETCD": source.endpoints, "THIS": target.endpoints})
+
+    source.kill()
+    drill.move_applications(target)
+    drill.wait_until_healthy(voters=1)

@@ -18,9 +18,9 @@ from .space import compact_to_current_revision
 # Enough values to push the first ones out of memory, and into a file.
 VALUE_COUNT = 9
 # The log position at which both histories in `_create_divergent_member` end. Both numbers exceed
-# what a cluster reaches by starting twice.
+# what a cluster reaches by starting twice and serving the applications.
 LAST_TERM = 8
-LAST_INDEX = 25
+LAST_INDEX = 60
 HARDWARE_CHECK_SKIP_REASON = "the damage is made in a file"
 
 
@@ -90,23 +90,25 @@ def the_only_copy_is_deleted(drill: Drill) -> None:
     drill.wait_until_healthy(voters=1, allowed_problem="disk-error")
 
 
-@scenario("QuorateStoreDamaged")
+@scenario("QuorateStoreDamaged", findings=("store-damaged",))
 def the_only_copy_is_salvaged(drill: Drill) -> None:
     cluster, node = _start_single_node_with_corrupt_value(drill)
+    advice = drill.wait_for_advice("store-damaged")
 
     cluster.stop(node)
     # Exit code 3 means that the backup is partial.
-    report = drill.run_from_runbook(
-        "quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3
-    )
+    drill.run_from_runbook("quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3)
+    report = drill.follow(advice, {"DATA_DIR": node.data, "FILE": "printed.db"}, code=3)
     drill.check("key/0" in report, "the report does not name the key")
 
     node.data = drill.folder / "restored"
+    # The node has --join, so the restore must name the members.
     member_flags = (
         f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster "
         f"{node.name}={node.peer_url}"
     )
-    drill.run_shell(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member_flags}")
+    restore = drill.find_advice(report, "quorate snapshot restore")
+    drill.follow(restore, {"NEW-DIR": f"{node.data} {member_flags}"})
 
     cluster.start_all()
     node.must_put("key/0")
@@ -170,7 +172,7 @@ def _create_divergent_member(drill: Drill, cluster: DrillCluster) -> Node:
     return divergent
 
 
-@scenario("QuorateDataDiffer")
+@scenario("QuorateDataDiffer", findings=("data-differ",))
 def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     cluster = drill.create_cluster()
     divergent = _create_divergent_member(drill, cluster)
@@ -182,7 +184,7 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
 
     drill.wait_for_status_problem("data-differ", divergent)
     divergent_id = divergent.member_id()
-    drill.wait_for_output("quorate status", pattern=f"quorate member remove {divergent_id}")
+    advice = drill.wait_for_advice("data-differ")
     # The list of alarms prints member IDs in decimal.
     drill.wait_for_output("quorate alarm list", "CORRUPT", pattern=str(int(divergent_id, 16)))
     drill.wait_for_output("quorate member list", pattern=f"{divergent_id} .* {divergent.name} ")
@@ -200,8 +202,11 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     drill.skip_command("dmesg", HARDWARE_CHECK_SKIP_REASON)
 
     cluster.stop(divergent)
-    drill.run_from_runbook("quorate member remove ID", {"ID": divergent_id})
-    drill.run_from_runbook("quorate alarm disarm")
+    # The printed command consists of the runbook's two.
+    for command in ["quorate member remove ID", "quorate alarm disarm"]:
+        expected = drill.runbook.require_command(command).replace("ID", divergent_id)
+        drill.check(expected in advice.command, f"`{advice.command}` lacks `{expected}`")
+    drill.follow(advice)
     cluster.replace_disk(divergent)
     drill.wait_until_healthy()
     drill.check(

@@ -145,6 +145,20 @@ def _pause_leader(drill: Drill, cluster: DrillCluster) -> None:
     cluster.wait_until_ready()
 
 
+@scenario("QuorateMemberBehind", needs_root=True, findings=("member-unreachable",))
+def a_machine_never_responds_again(drill: Drill) -> None:
+    cluster = drill.create_cluster({"reap-after": 0}, has_network=True).start_all()
+    node = cluster.followers()[0]
+    cluster.cut_links(node)
+    node.process.kill()
+
+    drill.follow_finding("member-unreachable")
+
+    cluster.repair()
+    cluster.replace_disk(node)
+    drill.wait_until_healthy()
+
+
 @scenario("QuorateCallsFail", needs_root=True)
 def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
     cluster = drill.create_cluster(has_network=True).start_all()

@@ -7,6 +7,7 @@ the operator, and checks that the runbook contains the commands and messages tha
 """
 
 import signal
+import socket
 
 from ..catalog import scenario
 from ..drill import Drill
@@ -80,6 +81,35 @@ def a_process_hangs_and_then_ends(drill: Drill) -> None:
     node.process.kill()
     drill.wait_for_status_problem("member-down", node)
     cluster.start_node(node)
+    drill.wait_until_healthy()
+
+
+@scenario("QuorateMemberDown", findings=("member-down",))
+def its_data_is_lost(drill: Drill) -> None:
+    cluster = drill.create_cluster().start_all()
+    node = cluster.leader()
+    node.process.kill()
+
+    drill.follow_finding("member-down")
+
+    cluster.replace_disk(node)
+    drill.wait_until_healthy()
+
+
+@scenario("QuorateMemberDown", findings=("member-not-ready",))
+def a_member_is_stopped_by_mistake(drill: Drill) -> None:
+    cluster = drill.create_cluster().start_all()
+    node = cluster.followers()[0]
+    # A stopping node waits for this request, whose body never arrives.
+    with socket.create_connection((node.host, node.client_port)) as upload:
+        upload.sendall(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: node\r\nContent-Length: 9\r\n\r\n")
+        drill.env["ETCDCTL_ENDPOINTS"] = cluster.leader().client_url
+        node.process.may_exit = True
+        node.process.send(signal.SIGTERM)
+        advice = drill.wait_for_advice("member-not-ready")
+
+    drill.check(advice.command == "systemctl restart quorate-node", "it suggests no restart")
+    cluster.restart(node)
     drill.wait_until_healthy()
 
 

@@ -42,6 +42,7 @@ def _without_etcdctl_variables(drill: Drill) -> Iterator[None]:
 def _start_with_forgotten_password(drill: Drill, cluster: DrillCluster) -> None:
     """Starts the cluster, and enables authentication with the password that is then forgotten."""
     cluster.start_all()
+    drill.add_application_user()
     drill.run_shell(
         "quorate put kept yes && quorate user add root:forgotten && "
         "quorate user grant-role root root && quorate auth enable"
@@ -51,6 +52,7 @@ def _start_with_forgotten_password(drill: Drill, cluster: DrillCluster) -> None:
         in drill.try_shell(f"quorate get kept --user root:{NEW_PASSWORD}").text,
         "a wrong password is accepted",
     )
+    drill.start_applications(cluster, logs_in=True)
 
 
 def _check_recovered(drill: Drill) -> None:
@@ -82,7 +84,8 @@ def _create_cluster_with_tls(drill: Drill) -> DrillCluster:
         "peer-trusted-ca-file": certs / "peer-ca.pem",
     }
     cluster = drill.create_cluster(
-        flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"}
+        flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"},
+        has_applications=False,
     )
 
     credentials = Credentials(
@@ -146,7 +149,7 @@ def _reset_password_with_temporary_ca(drill: Drill, cluster: DrillCluster) -> No
 
 @scenario(RUNBOOK_HEADING, "ss")
 def without_tls(drill: Drill) -> None:
-    cluster = drill.create_cluster()
+    cluster = drill.create_cluster(has_applications=False)
     _start_with_forgotten_password(drill, cluster)
     _reset_password_with_temporary_ca(drill, cluster)
 

@@ -57,7 +57,70 @@ def nobody_compacts(drill: Drill) -> None:
     drill.wait_until_healthy()
 
 
+def _write_versions(node: Node, key: str, total_bytes: float) -> None:
+    """Fills the history with versions of one key."""
+    version_count = 40
+    for _ in range(version_count):
+        node.must_put(key, int(total_bytes / version_count))
+
+
+@scenario("QuorateQuotaNearlyFull", findings=("quota-fills-up",))
+def history_fills_the_store(drill: Drill) -> None:
+    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}, size=1).start_all()
+    _write_versions(cluster.nodes[0], "app/state", 0.85 * QUOTA_BYTES)
+
+    drill.follow_finding("quota-fills-up", "compact")
+    drill.wait_until_healthy(voters=1)
+
+
+@scenario("QuorateFinding", findings=("never-compacted",))
+def the_history_is_never_compacted(drill: Drill) -> None:
+    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}, size=1).start_all()
+    # The warning begins at half of the quota.
+    _write_versions(cluster.nodes[0], "app/state", 0.6 * QUOTA_BYTES)
+
+    drill.follow_finding("never-compacted")
+    drill.wait_until_healthy(voters=1)
+
+
+@scenario("QuoratePrefixQuotaNearlyFull", findings=("prefix-quota",))
+def history_fills_a_prefix(drill: Drill) -> None:
+    cluster = drill.create_cluster(size=1).start_all()
+    drill.run_shell(f"quorate quota set app/ --bytes {MEGABYTE}")
+    _write_versions(cluster.nodes[0], "app/state", 0.85 * MEGABYTE)
+
+    drill.follow_finding("prefix-quota")
+    drill.wait_until_healthy(voters=1)
+
+
+def _reject_undo_at_quota(drill: Drill) -> tuple[str, str]:
+    """Returns the command that undoes a deletion, and its error."""
+    cluster = drill.create_cluster(size=1).start_all()
+    drill.run_shell(f"quorate quota set app/ --bytes {MEGABYTE}")
+    cluster.nodes[0].must_put("app/state", MEGABYTE * 6 // 10)
+    deletion = json.loads(drill.run_shell("quorate del app/state -w json"))["header"]["revision"]
+    undo = f"quorate undo {deletion} --yes"
+    rejection = drill.try_shell(undo)
+    drill.check(rejection.code == 1, "the quota has not rejected the undo")
+    return undo, rejection.text
+
+
 @scenario("QuoratePrefixQuotaNearlyFull")
+def the_error_of_an_undo_is_followed(drill: Drill) -> None:
+    undo, error = _reject_undo_at_quota(drill)
+    drill.follow(drill.find_advice(error, "quorate "))
+    drill.run_shell(undo)
+
+
+@scenario("QuoratePrefixQuotaNearlyFull", findings=("prefix-quota",))
+def status_is_followed_after_a_rejected_undo(drill: Drill) -> None:
+    undo, _ = _reject_undo_at_quota(drill)
+    # A warning is not enough here, because the operator is known to need the history.
+    drill.follow_finding("prefix-quota")
+    drill.run_shell(undo)
+
+
+@scenario("QuoratePrefixQuotaNearlyFull", findings=("prefix-quota",))
 def a_prefix_fills_its_quota(drill: Drill) -> None:
     set_quota = "quorate quota set PREFIX --bytes SIZE --keys COUNT"
     cluster = drill.create_cluster().start_all()
@@ -69,11 +132,23 @@ def a_prefix_fills_its_quota(drill: Drill) -> None:
     drill.wait_for_status_problem("prefix-quota")
     drill.wait_for_output("quorate quota list", pattern="app/")
 
-    drill.run_from_runbook(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "100"})
+    drill.follow_finding("prefix-quota", "quota set")
     drill.wait_until_healthy()
 
 
-@scenario("QuorateOutOfSpace", "jq")
+@scenario("QuorateOutOfSpace", findings=("quota-full",))
+def history_has_used_up_the_quota(drill: Drill) -> None:
+    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}, size=1).start_all()
+    node = cluster.nodes[0]
+    drill.wait(
+        "a write is rejected", lambda: not node.put("app/state", MEGABYTE).is_ok, poll_seconds=0
+    )
+
+    drill.follow_finding("quota-full", "compact")
+    drill.wait_until_healthy(voters=1)
+
+
+@scenario("QuorateOutOfSpace", "jq", findings=("quota-full",))
 def the_quota_is_used_up(drill: Drill) -> None:
     cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     leader, numbers = cluster.leader(), count()
@@ -85,6 +160,7 @@ def the_quota_is_used_up(drill: Drill) -> None:
 
     drill.wait_for_output("quorate alarm list", "NOSPACE")
     drill.wait_for_status_problem("quota-full")
+    drill.check("junk/0" in drill.follow_finding("quota-full", " get "), "the keys are not listed")
 
     drill.run_from_runbook("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact_to_current_revision(drill)
@@ -134,6 +210,20 @@ def the_disk_of_the_leader_is_full(drill: Drill) -> None:
 
     drill.wait("writes resume", lambda: node.put("key").is_ok)
     drill.wait_for_status_problem("disk-fills-up", node)
+    disk.free()
+    drill.wait_until_healthy(voters=1)
+
+
+@scenario("QuorateOutOfSpace", needs_root=True, findings=("disk-full",))
+def deleted_keys_fill_the_disk(drill: Drill) -> None:
+    node, disk = _start_node_with_data(drill, megabytes=220)
+    drill.run_shell("quorate del junk/ --prefix")
+    disk.fill_as_user()
+    _check_full_disk_is_reported(drill, node)
+
+    drill.follow_finding("disk-full")
+
+    drill.wait("writes resume", lambda: node.put("key").is_ok)
     disk.free()
     drill.wait_until_healthy(voters=1)
 
