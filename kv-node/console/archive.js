@@ -24,25 +24,8 @@ const LAG_SHOWN_MS = 1000;
 /** From this lag on, the state is shown as a warning. */
 const LAG_WARNING_MS = 10_000;
 
-/** The suggested `--bump-revision` is a multiple of this. */
-const BUMP_UNIT = 1_000_000_000;
-
-/**
- * The flags of a suggested restore command.
- *
- * Watchers that keep running miss changes if the restored cluster reuses a revision. So that any
- * backup is safe, the bump alone exceeds every known revision, by at least half a unit.
- * @param {object} report the response of `/v1/cluster`
- * @returns {string}
- */
-export function restoreFlags(report) {
-  const memberRevisions = report.members.map((member) => member.node?.revision ?? 0);
-  const archivedRevisions = (report.archive?.timelines ?? []).flatMap((timeline) => timeline.ranges.map((range) => range.last.revision));
-  const highestRevision = Math.max(0, ...memberRevisions, ...archivedRevisions);
-
-  const bump = (Math.round(highestRevision / BUMP_UNIT) + 1) * BUMP_UNIT;
-  return `--must-exist --data-dir DIR --bump-revision ${bump}`;
-}
+/** The flags of a suggested restore command. */
+export const RESTORE_FLAGS = "--must-exist --data-dir DIR --skip-revisions";
 
 /**
  * The card for the archive.
@@ -70,7 +53,7 @@ export function archiveCard() {
     table.hidden = restoreCommand.hidden = !timelines.length;
     const clusterTimeline = timelines.find((timeline) => timeline.number === archive.timeline);
     const timelineFlag = clusterTimeline && !clusterTimeline.is_default ? ` --timeline ${clusterTimeline.number}` : "";
-    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${shellWord(archive.url)}${timelineFlag} ${restoreFlags(report)}`);
+    if (archive) setCommand(restoreCommand, `quorate snapshot restore ${shellWord(archive.url)}${timelineFlag} ${RESTORE_FLAGS}`);
 
     // Rebuild the table only if its contents have changed.
     const tableJson = JSON.stringify([timelines, archive?.timeline]);

@@ -1,7 +1,7 @@
 // Shows the archive and the standby. Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
-import { archiveCard, restoreFlags, standbyCard } from "./archive.js";
+import { archiveCard, RESTORE_FLAGS, standbyCard } from "./archive.js";
 import { clusterTime } from "./clock.js";
 import { bytes, command, h, number, put, say, setBusy, setCommand } from "./dom.js";
 
@@ -63,7 +63,7 @@ export function open(root, app) {
   return {
     update({ report }) {
       archive.update(report, clusterTime());
-      setCommand(restoreCommand, `quorate snapshot restore backup.db ${restoreFlags(report)}`);
+      setCommand(restoreCommand, `quorate snapshot restore backup.db ${RESTORE_FLAGS}`);
       standby.update(report.standby);
       // Only a leader knows whether there are any.
       archive.element.hidden = standby.element.hidden = report.leader === null;

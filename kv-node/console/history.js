@@ -81,6 +81,8 @@ function deletions(range, signal) {
     const end = Math.min(search.from, Number(header.revision) + 1);
     let start = Math.max(1, end - reach);
     let { found, compacted } = await deleted(range, start, end, signal);
+    // Revisions that a restore has skipped also count as compacted, but the history before them may still be there.
+    if (compacted && start > 1) ({ found, compacted } = await deleted(range, (start = 1), end, signal));
     while (compacted) {
       search.compacted = start = compacted;
       ({ found, compacted } = await deleted(range, start, end, signal));

@@ -457,7 +457,13 @@ impl Restored {
         let mut write_result = Ok(());
         etcd::write_with_authors(
             &state,
-            || self.records(),
+            || {
+                kv_backup::internals::records_ending_at(
+                    self.reached.revision,
+                    state.compacted,
+                    self.records(),
+                )
+            },
             || self.authors(),
             &mut |chunk, remaining_bytes| {
                 done_bytes += chunk.len() as u64;

@@ -68,10 +68,12 @@ impl Archive {
         // lineage that did not begin with a forced fork is that of a restored cluster, which has
         // only inherited its epoch. The exception is a lineage that got its ID when it already had
         // data (`may_have_another_id`), because its ancestors do not show how it began.
-        let is_restored = lineage.is_some_and(|lineage| {
-            let began_by_force = lineage.ancestors.first().is_some_and(|fork| fork.is_forced);
-            !lineage.may_have_another_id() && !began_by_force
-        });
+        // A restore that skips revisions is recognized by its epoch.
+        let nearest_fork = lineage.and_then(|lineage| lineage.ancestors.first());
+        let began_by_force = nearest_fork.is_some_and(|fork| fork.is_forced);
+        let is_origin_known =
+            epoch.follows_skip() || lineage.is_some_and(|lineage| !lineage.may_have_another_id());
+        let is_restored = is_origin_known && !began_by_force;
         if epoch == Epoch::FIRST || is_restored {
             return Ok(());
         }

@@ -17,6 +17,7 @@ pub mod fuzz;
 mod initial_member;
 pub mod legacy;
 mod pending_restore;
+mod revision_change;
 mod supersede;
 mod terms;
 
@@ -30,8 +31,12 @@ pub use pending_restore::RESTORE_FILE;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::etcd::{origin::BackupOrigin, write::write_with_origin};
+    pub use crate::etcd::{
+        origin::BackupOrigin,
+        write::{records_ending_at, write_with_origin},
+    };
     pub use crate::pending_restore::{BeginRestoreError, PendingRestore};
+    pub use crate::revision_change::RevisionChange;
     // Whether a newer backup is complete, and its cluster had all the writes in an older one.
     pub use crate::supersede::supersedes;
     pub use crate::terms::{LogEnd, LogTerms, Term};

@@ -90,6 +90,7 @@ mod record;
 mod response;
 mod restore;
 mod restore_error;
+mod revision_skip;
 mod role;
 mod saved_keys;
 mod selector;
@@ -179,6 +180,8 @@ pub mod internals {
         ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange,
         QuotaChangeError, QuotaStatus, QuotaViolation, affects_quota_role,
     };
+    // How a restored cluster avoids revisions that were issued before.
+    pub use crate::revision_skip::{RevisionSkip, SkipTarget};
     // `Role` is a cluster's state in a failover. Each forced promotion begins a later `Epoch`.
     pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::selector::{KeySelector, shortest_separator};

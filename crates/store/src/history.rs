@@ -111,6 +111,16 @@ impl Store {
         })
     }
 
+    /// The revision before the first record at or after `from`; the current one if there is none.
+    pub(crate) fn end_of_gap(&self, from: i64) -> Result<i64, HistoryError> {
+        // These limits end the read at its first record.
+        let limits = HistoryLimits {
+            bytes_max: 0,
+            records_max: 0,
+        };
+        Ok(self.history(from, |_| false, limits)?.through)
+    }
+
     /// The current revision, or an error if `from` is compacted.
     fn check_readable(
         &self,

@@ -38,6 +38,11 @@ pub mod retained {
     pub use crate::retained::*;
 }
 
+/// Recognizes the revisions that a restore has skipped.
+pub mod skipped {
+    pub use crate::skipped::*;
+}
+
 /// Repairs a damaged store.
 pub mod repair {
     pub use crate::repair::*;

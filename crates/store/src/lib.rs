@@ -70,6 +70,7 @@ mod salvage;
 mod saved_index;
 mod scrub;
 pub mod sim;
+mod skipped;
 mod snapshot;
 mod store;
 mod sweep;

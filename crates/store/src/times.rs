@@ -10,7 +10,9 @@ use kv_core::{
     internals::{ClockStep, ClockSteps},
 };
 
-use crate::{Store, authors::scan_groups, error::StoreFault, live::LiveGeneration};
+use crate::{
+    Store, authors::scan_groups, error::StoreFault, live::LiveGeneration, skipped::end_of_skip,
+};
 
 /// The revisions immediately before and after a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,12 +63,16 @@ impl Store {
         let newest = self.revision();
         let mut low = self.compacted();
         let mut high = newest;
+        let mut previous = None;
         let mut next = None;
         while low <= high {
             let middle = low.midpoint(high);
             // Some revisions have no recorded author, so probe the first one that has.
             match self.first_author(middle..=high)? {
-                Some(found) if is_past(&found) => low = found.revision + 1,
+                Some(found) if is_past(&found) => {
+                    low = found.revision + 1;
+                    previous = Some(found.revision);
+                }
                 found => {
                     high = middle - 1;
                     next = found.or(next);
@@ -74,7 +80,14 @@ impl Store {
             }
         }
 
-        let current = next.as_ref().map_or(newest, |next| next.revision - 1);
+        let mut current = next.as_ref().map_or(newest, |next| next.revision - 1);
+        // Skipped revisions have no times, and the same contents as the revision before them.
+        if let Some(previous) = previous.filter(|previous| *previous < current)
+            && end_of_skip(self, previous + 1)? == Some(current)
+        {
+            current = previous;
+        }
+
         // The result is certain only if `current` has a recorded time. The exception is the first
         // revision, the empty store, which has no author.
         let is_empty_store =

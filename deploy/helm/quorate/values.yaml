@@ -152,8 +152,8 @@ startFromArchive:
   to: ""
   # The number of the timeline, if the restore asks for one. 0 lets it choose.
   timeline: 0
-  # Makes watchers read everything again, and compacts the history. Raise it at each further attempt. 0 does neither.
-  bumpRevision: 1000000000
+  # Every restore skips the revisions that clients may have seen. Any number but 0 here also compacts the history.
+  bumpRevision: 0
 
 containerPorts:
   client: 2379

@@ -137,7 +137,6 @@ class Values(unittest.TestCase):
         init_container, node_container = node_pod.split("containers:")
         for expected in [
             'TO, value: "1000000000123"',
-            'BUMP, value: "1000000000"',
             'secretRef: {name: "s3"}',
             "AWS_REGION",
             "name: key",
@@ -453,7 +452,6 @@ class Scripts(unittest.TestCase):
             SNAPSHOT=archive,
             TO=str(early_revision),
             TIMELINE="1",
-            BUMP="1000",
             PROBE_URLS=f"{self.unused_url()}/readyz",
             **pod,
         )

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use kv_proto::cluster::{Log, Node as NodeReport, Term};
 use kv_serve::Clients;
+use kv_store::{Store, internals::skipped};
 use kv_tls::internals::next_client_expiry;
 use kv_wal::Position;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -24,6 +25,7 @@ use super::{
 use crate::{
     cluster::control::MembershipHandler,
     consensus::{health::limits, peer::network::Network},
+    runtime::blocking::block_in_place,
 };
 
 /// Number of terms that are reported.
@@ -207,7 +209,7 @@ impl Overview {
                 .campaign_blocker()
                 .map(|id| format!("{id:x}")),
             uncompacted_revisions: if is_uncompacted {
-                revision.abs_diff(sample.compacted_revision.max(0))
+                count_kept_revisions(node.store(), revision, sample.compacted_revision)
             } else {
                 0
             },
@@ -260,6 +262,24 @@ fn held_followers(network: &Network) -> Vec<String> {
     held.filter(|follower| follower.applied_index < protocols.last_newer_than(follower.protocol))
         .map(|follower| format!("{:x}", follower.id))
         .collect()
+}
+
+/// The number of revisions up to `revision` that are not compacted. After a restore that has
+/// skipped revisions, only those since the skip count.
+fn count_kept_revisions(store: &Store, revision: i64, compacted: i64) -> u64 {
+    let oldest = compacted.max(0);
+    if !skipped::may_have_skipped(store) {
+        return revision.abs_diff(oldest);
+    }
+
+    // Looks back twice as far each time. That misses only a skip which is shorter than the history
+    // after it.
+    let probes = (16..62).map(|exponent| revision - (1 << exponent));
+    let mut probes = probes.take_while(|probe| *probe > oldest);
+    // The store reports its own faults.
+    let end_of_skip = |probe| skipped::end_of_skip(store, probe).ok().flatten();
+    let first = block_in_place(|| probes.find_map(end_of_skip));
+    revision.abs_diff(first.unwrap_or(oldest))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_store::{HistoryError, StoreFault};
+use kv_store::{HistoryError, StoreFault, internals::skipped};
 
 use super::{
     Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest, LATE_BYTES,
@@ -107,6 +107,8 @@ struct Watch {
     is_live: bool,
     /// The first revision that has not been delivered yet. Not updated while the watch is live.
     next_revision: i64,
+    /// Whether its start revision is known not to be one that a restore has skipped.
+    is_start_checked: bool,
 }
 
 impl Feed {
@@ -164,6 +166,7 @@ impl Feed {
             self.add_to_lagging_count(1);
         }
         let watch = Watch {
+            is_start_checked: spec.start_revision == 0,
             spec,
             client,
             entry_id,
@@ -341,6 +344,8 @@ impl Feed {
 
     /// Reads the next part of the history for the lagging watches.
     async fn read_history(&mut self) -> Result<(), StoreFault> {
+        self.end_watches_at_skipped_revisions().await?;
+
         let lagging = self.watches.values().filter(|watch| !watch.is_live);
         let Some(from) = lagging.map(|watch| watch.next_revision).min() else {
             return Ok(());
@@ -465,14 +470,50 @@ impl Feed {
             .collect();
 
         for key in compacted_watches {
-            let tag = self.watches[&key].spec.tag;
-            self.remove(key);
-            self.pending.push(Notification::Compacted {
-                watch: key,
-                tag,
-                compacted,
-            });
+            self.end_as_compacted(key, compacted);
         }
+    }
+
+    /// Ends the lagging watches that start at a revision which a restore has skipped. Their clients
+    /// have seen writes that this cluster lacks, and must read everything again.
+    async fn end_watches_at_skipped_revisions(&mut self) -> Result<(), StoreFault> {
+        let hub = self.hub.clone();
+        if !skipped::may_have_skipped(hub.store()) {
+            return Ok(());
+        }
+
+        // Watches that resume together mostly have the same start, which is looked up only once.
+        let mut unchecked: BTreeMap<i64, Vec<WatchKey>> = BTreeMap::new();
+        for (key, watch) in &self.watches {
+            let start = watch.spec.start_revision;
+            if !watch.is_live && !watch.is_start_checked && start <= hub.published() {
+                unchecked.entry(start).or_default().push(*key);
+            }
+        }
+
+        for (start, keys) in unchecked {
+            // The semaphore is never closed.
+            let _permit = hub.read_permits().acquire().await;
+            let end = block_in_place(|| skipped::end_of_skip_for_watch(hub.store(), start))?;
+            for key in keys {
+                if let Some(end) = end {
+                    self.end_as_compacted(key, end);
+                } else if let Some(watch) = self.watches.get_mut(&key) {
+                    watch.is_start_checked = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn end_as_compacted(&mut self, key: WatchKey, compacted: i64) {
+        let tag = self.watches[&key].spec.tag;
+        self.remove(key);
+        self.pending.push(Notification::Compacted {
+            watch: key,
+            tag,
+            compacted,
+        });
     }
 
     /// Looks up the previous values for the watches that request them.

@@ -17,7 +17,7 @@ from .ledger import Contents
 TIMEOUT_SECONDS = 60
 STATUS_POLL_SECONDS = 0.3
 # The flags of `snapshot restore` that the manual recommends, so that revisions never go backwards.
-BUMP_REVISION_FLAGS: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
+BUMP_REVISION_FLAGS: list[str] = ["--skip-revisions"]
 
 # The field `archive` or `standby` of the status.
 StatusSection = dict[str, Any]

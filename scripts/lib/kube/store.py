@@ -94,7 +94,7 @@ class Store(Cluster):
                 url,
                 "--data-dir",
                 node.data,
-                "--bump-revision=1000000000",
+                "--skip-revisions",
                 "--mark-compacted",
             )
         self.start({"archive": url})

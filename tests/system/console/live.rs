@@ -34,19 +34,16 @@ const FAKE_LONG_HISTORY: &str = "
         return report;
     };";
 
-/// Reports `window.revisions` as the last revisions of the members and of the archive. The
-/// archive's URL has characters that are special in a shell.
-const FAKE_REVISIONS: &str = "
+/// Reports an archive whose URL has characters that are special in a shell.
+const FAKE_ARCHIVE: &str = "
     const parse = JSON.parse;
     JSON.parse = (text) => {
         const report = parse(text);
-        if (!report?.cluster_id || !window.revisions) return report;
-        const [ofMembers, ofArchive] = window.revisions;
-        for (const member of report.members) if (member.node) member.node.revision = ofMembers;
+        if (!report?.cluster_id) return report;
         const point = (revision) => ({ revision, unix_ms: report.at_unix_ms });
-        const ranges = [{ backups: 1, first: point(1), last: point(ofArchive) }];
+        const ranges = [{ backups: 1, first: point(1), last: point(20) }];
         const timelines = [{ number: 1, is_default: true, bytes: 1, rivals: [], ranges }];
-        report.archive = { url: 'file:///a b&c', revision: ofArchive, lag_ms: 0, backup_unix_ms: 1, timeline: 1, timelines };
+        report.archive = { url: 'file:///a b&c', revision: 20, lag_ms: 0, backup_unix_ms: 1, timeline: 1, timelines };
         return report;
     };";
 
@@ -113,7 +110,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn suggested_restores_skip_every_revision_that_clients_have_seen() {
+async fn suggested_restores_skip_revisions() {
     if !quorate_browser::is_installed() {
         return;
     }
@@ -121,27 +118,15 @@ async fn suggested_restores_skip_every_revision_that_clients_have_seen() {
     let with_tour = false;
     let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
-    browser.run(FAKE_REVISIONS).await;
+    browser.run(FAKE_ARCHIVE).await;
     browser.press("Backups").await;
 
-    // A cluster that was restored before has high revisions, and so can an earlier timeline.
-    for (revisions, bump) in [
-        ("[20, 20]", "1000000000"),
-        ("[1000000020, 20]", "2000000000"),
-        ("[20, 2000000019]", "3000000000"),
-        ("[3999999990, 20]", "5000000000"),
-    ] {
-        browser
-            .run(&format!("window.revisions = {revisions}"))
-            .await;
-
-        for source in ["backup.db", "'file:///a b&c'"] {
-            let flags = format!("--must-exist --data-dir DIR --bump-revision {bump}");
-            let command = format!("quorate snapshot restore {source} {flags}");
-            // `wait_for_text` cannot search for single quotes.
-            let path = format!("//code[. = \"{command}\"]");
-            browser.wait_for_element(&path).await;
-        }
+    for source in ["backup.db", "'file:///a b&c'"] {
+        let flags = "--must-exist --data-dir DIR --skip-revisions";
+        let command = format!("quorate snapshot restore {source} {flags}");
+        // `wait_for_text` cannot search for single quotes.
+        let path = format!("//code[. = \"{command}\"]");
+        browser.wait_for_element(&path).await;
     }
     console.stop().await;
 }

@@ -7,6 +7,7 @@ mod archive;
 mod archive_safety;
 mod disasters;
 mod quotas;
+mod revisions;
 mod standby;
 mod standby_safety;
 mod throttling;

@@ -123,8 +123,8 @@ fn restore_backup(site: &mut Site<'_>, backup_and_flags: &str) {
     ));
 }
 
-/// A forced promotion skips to the next epoch, which is a range of revisions. `--bump-revision`
-/// gets there without a promotion.
+/// A forced promotion skips to the next epoch, which is a range of revisions. A restore can
+/// get there without a promotion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
     let env = TestEnvironment::without_s3();
@@ -132,14 +132,16 @@ async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
     let backup = env.path("backup.db");
     east.run(&format!("snapshot save {backup}"));
 
-    restore_backup(
-        &mut practice,
-        &format!("{backup} --bump-revision 1000000000000 --mark-compacted"),
-    );
-    practice.start(NO_NEW_FLAGS).await;
-    practice
-        .wait_for_status_problem("both clusters accept writes")
-        .await;
+    for flags in [
+        "--bump-revision 1000000000000 --mark-compacted",
+        "--skip-revisions",
+    ] {
+        restore_backup(&mut practice, &format!("{backup} {flags}"));
+        practice.start(NO_NEW_FLAGS).await;
+        practice
+            .wait_for_status_problem("both clusters accept writes")
+            .await;
+    }
     east.run("put a 1");
 }
 

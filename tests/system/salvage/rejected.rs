@@ -31,7 +31,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             true,
         ),
         (
-            // `--mark-compacted` requires `--bump-revision`.
+            // `--mark-compacted` requires `--skip-revisions` or `--bump-revision`.
             "snapshot restore out.db --mark-compacted --data-dir d",
             "d",
             true,

@@ -1,8 +1,8 @@
 //! Writes a backup as an etcd database.
 
 use kv_core::{
-    AuthMetadata, Authorship, MetadataEntry, PasswordHash, Permission, PermissionKind, Record,
-    Revision, User,
+    AuthMetadata, Authorship, KeyValue, MetadataEntry, PasswordHash, Permission, PermissionKind,
+    Record, Revision, User, internals::SkipTarget,
 };
 use kv_proto::{authpb, mvccpb};
 use prost::Message;
@@ -129,6 +129,30 @@ where
 
     sender.finish();
     Ok(())
+}
+
+/// The records for a backup at `revision`. A backup takes its revision from its last record or its
+/// compaction, and a cluster that has just skipped revisions has neither. It then gets a record
+/// without a key, as etcdutl writes for `--bump-revision`.
+pub fn records_ending_at<E>(
+    revision: i64,
+    compacted: i64,
+    mut records: impl Iterator<Item = Result<(Revision, Record), E>>,
+) -> impl Iterator<Item = Result<(Revision, Record), E>> {
+    let mut needs_mark = revision > compacted.max(SkipTarget::FALLBACK_REVISIONS);
+    std::iter::from_fn(move || {
+        let Some(record) = records.next() else {
+            let at = Revision {
+                main: revision,
+                sub: 0,
+            };
+            let mark = Record::Put(KeyValue::default());
+            return std::mem::take(&mut needs_mark).then_some(Ok((at, mark)));
+        };
+
+        needs_mark &= !matches!(&record, Ok((at, _)) if at.main >= revision);
+        Some(record)
+    })
 }
 
 /// The sizes of the entries in each bucket that the file will contain.

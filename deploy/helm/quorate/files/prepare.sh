@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs before a node. If its volume is empty, this waits until there is a cluster to join, or until the job of bootstrap.sh lets
-# it create one. A new cluster starts from $SNAPSHOT, if there is one. With $TO and $BUMP, that is an archive.
+# it create one. A new cluster starts from $SNAPSHOT, if there is one. With $TO, that is an archive.
 set -euf
 trap 'exit 1' TERM
 
@@ -64,7 +64,7 @@ if [ -z "${SNAPSHOT:-}" ]; then
 fi
 # Renamed at the end, so that an interrupted restore is repeated.
 rm -rf "$DATA/restoring"
-quorate snapshot restore "$SNAPSHOT" --data-dir "$DATA/restoring" --name "$POD" ${TO:+--to "$TO" --bump-revision "$BUMP"} \
+quorate snapshot restore "$SNAPSHOT" --data-dir "$DATA/restoring" --name "$POD" --skip-revisions ${TO:+--to "$TO"} ${COMPACT:+--mark-compacted} \
     ${TIMELINE:+--timeline "$TIMELINE"} --initial-advertise-peer-urls "$PEER_URL" --initial-cluster "$MEMBERS"
 mv "$DATA/restoring" "$DATA/node-1"
 sync "$DATA"

@@ -148,7 +148,9 @@ env:
   {{- with $archive.timeline }}
   - {name: TIMELINE, value: {{ int . | quote }}}
   {{- end }}
-  - {name: BUMP, value: {{ int64 $archive.bumpRevision | quote }}}
+  {{- if $archive.bumpRevision }}
+  - {name: COMPACT, value: "true"}
+  {{- end }}
   {{- end }}
   {{- if include "quorate.restores" . }}
   - {name: PEER_URL, value: {{ include "quorate.url" (list . "$(POD)" "peer") | quote }}}

@@ -9,9 +9,10 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use kv_archive::{Archive, internals::ParentHistory};
-use kv_backup::internals::{BeginRestoreError, PendingRestore};
+use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
+use kv_core::internals::RevisionSkip;
 use kv_process::{errln, private};
 
 use super::member::MemberFlags;
@@ -44,12 +45,16 @@ pub struct Restore {
     /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Number of revisions to skip; use more than were written since the backup, so that clients
-    /// read everything again
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_REVISION_MAX)))]
+    /// Continue at a revision that was never used, so that watchers notice lost writes and fencing
+    /// tokens keep rising; recommended for every restore
+    #[arg(long, group = "revision_change")]
+    skip_revisions: bool,
+    /// Skip this many revisions and compact the history, as etcdutl does; --skip-revisions needs no
+    /// number
+    #[arg(long, group = "revision_change", value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_REVISION_MAX)))]
     bump_revision: i64,
-    /// Mark the skipped revisions as compacted, which --bump-revision always does
-    #[arg(long, hide = true, requires = "bump_revision")]
+    /// With --skip-revisions: also compact the history, so that all watchers read everything again
+    #[arg(long, requires = "revision_change")]
     mark_compacted: bool,
     /// Accept a backup without a hash or with a wrong one, or a data directory whose log may
     /// contain more writes
@@ -80,7 +85,7 @@ pub(super) const RESTORE_HELP: &str = "\
 Restore the same file for every member of the new cluster, and start them together. For the first of three:
 
   quorate snapshot restore backup.db --data-dir DIR --name n1 \\
-    --bump-revision 1000000000 \\
+    --skip-revisions \\
     --initial-advertise-peer-urls http://HOST1:2380 \\
     --initial-cluster n1=http://HOST1:2380,n2=http://HOST2:2380,...
   quorate node --data-dir DIR \\
@@ -155,6 +160,12 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
 
     // Warn if the backup is incomplete, or may be behind the cluster that it came from.
     print_origin_warning(&checked.origin);
+    if !args.skip_revisions {
+        errln!(
+            "warning: without --skip-revisions, the cluster may reuse revisions that clients have seen, so watchers can miss \
+             changes and fencing tokens can fall; restore all members with that flag, or restart all clients"
+        );
+    }
     if args.wal_dir.is_some() {
         errln!(
             "--wal-dir has no effect here, because a node creates its log: pass it to `quorate node`"
@@ -229,7 +240,7 @@ impl From<Failure> for RestoreError {
     }
 }
 
-/// Copies the backup into the data directory, checks it, and records `--bump-revision`.
+/// Copies the backup into the data directory, checks it, and records how its revision changes.
 async fn populate_data_dir(
     args: &Restore,
     data_dir: &Path,
@@ -256,7 +267,7 @@ async fn populate_data_dir(
         },
     };
 
-    save_revision_bump(args, data_dir, &checked)?;
+    save_revision_change(args, data_dir, &checked)?;
     Ok(checked)
 }
 
@@ -331,7 +342,7 @@ async fn warn_if_bump_is_too_small(archive: &Archive, bumped_revision: i64) {
     {
         errln!(
             "warning: timeline {number} has reached revision {end}, so its watchers can miss changes after revision {bumped_revision}; \
-             restore all members with a larger --bump-revision"
+             restore all members with --skip-revisions, or a larger --bump-revision"
         );
     }
 }
@@ -482,26 +493,36 @@ fn check_log_is_applied(etcd_dir: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// Records `--bump-revision` in the data directory, for the node to apply to the backup.
-fn save_revision_bump(
+/// Records `--skip-revisions` or `--bump-revision` in the data directory, for the node to apply.
+fn save_revision_change(
     args: &Restore,
     data_dir: &Path,
     checked: &CheckedBackup,
 ) -> Result<(), Failure> {
-    if args.bump_revision == 0 {
+    let (flag, change) = if args.skip_revisions {
+        // The history of a partial backup lacks writes that watchers have seen.
+        let skip = if args.mark_compacted || checked.origin.incomplete.is_some() {
+            RevisionSkip::CompactHistory
+        } else {
+            RevisionSkip::KeepHistory
+        };
+        ("--skip-revisions", RevisionChange::Skip { skip })
+    } else if args.bump_revision > 0 {
+        let changes = Changes {
+            revisions_skipped: args.bump_revision,
+        };
+        ("--bump-revision", RevisionChange::Bump(changes))
+    } else {
         return Ok(());
-    }
+    };
+
     if checked.is_legacy {
         return Err(Failure::usage(
-            "--bump-revision cannot change a backup of release 0.1",
+            format!("{flag} cannot change a backup of release 0.1"),
             "restore it without this flag",
         ));
     }
-
-    let changes = Changes {
-        revisions_skipped: args.bump_revision,
-    };
-    changes
+    change
         .save(data_dir)
         .map_err(|error| write_failure(&Changes::file(data_dir), &error))
 }
@@ -547,6 +568,7 @@ mod tests {
             to: None,
             read: ReadFlags::default(),
             data_dir: Some(data_dir.to_owned()),
+            skip_revisions: false,
             bump_revision: 0,
             mark_compacted: false,
             skip_hash_check: false,

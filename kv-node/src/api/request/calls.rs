@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kv_core::{Caller, Command, Range, RangeResult, Response, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
-use kv_store::{RangePieces, SweepStep};
+use kv_store::{RangePieces, SweepStep, internals::skipped};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, watch},
     time::Instant,
@@ -407,7 +407,21 @@ impl Api {
                 read
             })
             .await?;
+        self.reject_skipped_revision(range)?;
         Ok((read.header_revision, read.result))
+    }
+
+    /// Fails if `range` reads a revision that a restore has skipped. The client knows it from
+    /// another cluster, where it had other contents.
+    fn reject_skipped_revision(&self, range: &Range) -> Result<(), ApiError> {
+        let store = self.0.node.store();
+        if range.revision > 0
+            && skipped::may_have_skipped(store)
+            && block_in_place(|| skipped::end_of_skip(store, range.revision))?.is_some()
+        {
+            return Err(kv_core::Error::Compacted.into());
+        }
+        Ok(())
     }
 
     /// Prepares a validated range whose result is read and streamed in several pieces, with the
@@ -421,6 +435,7 @@ impl Api {
         let is_scan = true;
         self.read_when_admitted(claim, is_scan, |admit: AdmitFn<'_>| {
             let pieces = self.0.node.store().range_pieces_by(caller, range)?;
+            self.reject_skipped_revision(range)?;
             admit(pieces.memory_bytes())?;
             Ok(pieces)
         })

@@ -16,7 +16,7 @@ use kv_core::{
     internals::{KeySelector, KeyWrites, ValueLocation, shortest_separator},
 };
 use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
-use kv_store::{HistoryError, HistoryLimits, Store};
+use kv_store::{HistoryError, HistoryLimits, Store, internals::skipped};
 
 use super::{
     error::RewriteError,
@@ -103,11 +103,13 @@ impl CandidateFinder<'_> {
         }
     }
 
-    fn require_available_revision(&self, revision: i64) -> Result<(), Error> {
+    fn require_available_revision(&self, revision: i64) -> Result<(), RewriteError> {
         if revision > self.current_revision {
-            Err(Error::FutureRevision)
-        } else if revision < self.store.compacted() {
-            Err(Error::Compacted)
+            Err(Error::FutureRevision.into())
+        } else if revision < self.store.compacted()
+            || skipped::end_of_skip(self.store, revision)?.is_some()
+        {
+            Err(Error::Compacted.into())
         } else {
             Ok(())
         }

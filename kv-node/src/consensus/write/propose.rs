@@ -246,7 +246,17 @@ impl Proposer {
         if grows_store && self.space.is_exhausted() {
             return Err(ProposeError::NoSpace);
         }
+        self.propose_as_leader_even_if_full(log_command, term, deadline)
+            .await
+    }
 
+    /// Like [`Self::propose_as_leader`], without checking for free space.
+    pub(crate) async fn propose_as_leader_even_if_full(
+        &self,
+        log_command: &LogCommand<'_>,
+        term: u64,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         let encoded = format::encode_command(log_command).map_err(|_| ProposeError::TooLarge)?;
         let proposal = Proposal { encoded };
         if !Proposal::fits_in_log_entry(&proposal) {

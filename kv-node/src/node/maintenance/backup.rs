@@ -24,7 +24,9 @@ use futures::Stream;
 use kv_backup::{
     BackupError, Changes as RestoreChanges, Founder, RESTORE_FILE,
     etcd::{self, Database, Summary},
-    internals::{BackupOrigin, LogTerms, Term, write_with_origin},
+    internals::{
+        BackupOrigin, LogTerms, RevisionChange, Term, records_ending_at, write_with_origin,
+    },
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
@@ -225,7 +227,7 @@ fn encode_snapshot(
 
     // `Err(None)` ends the backup early because nobody reads it any more, which is not a failure.
     let records = || {
-        view.records().map(|record| {
+        records_ending_at(header.revision, header.compacted, view.records()).map(|record| {
             if has_receiver() {
                 record.map_err(Some)
             } else {
@@ -301,8 +303,8 @@ pub enum RestoreError {
 #[derive(Debug, Clone)]
 pub(crate) struct Backup {
     dir: PathBuf,
-    /// How the restored data is to differ from the backup.
-    changes: RestoreChanges,
+    /// How the revision of the restored data is to differ from that of the backup.
+    revision_change: RevisionChange,
     /// The result of [`Backup::check`], if the backup is an etcd database.
     scan: Option<DatabaseScan>,
 }
@@ -351,17 +353,17 @@ impl Backup {
             return Ok(None);
         }
 
-        let changes = RestoreChanges::load(dir)
+        let revision_change = RevisionChange::load(dir)
             .map_err(|error| RestoreError::File(RestoreChanges::file(dir), error))?;
         Ok(Some(Backup {
             dir: dir.to_owned(),
-            changes,
+            revision_change,
             scan: None,
         }))
     }
 
-    /// Reads and checks all of the backup. Returns its hash, followed by the number of skipped
-    /// revisions if there are any, so that founders that skip different numbers get different IDs.
+    /// Reads and checks all of the backup. Returns its hash, extended by
+    /// [`RevisionChange::identify`].
     ///
     /// # Errors
     /// When it cannot be read, or is damaged.
@@ -387,10 +389,7 @@ impl Backup {
             kv_backup::Backup::Legacy(_) => Backup::hash_file(&path)?,
         };
 
-        Ok(match self.changes.revisions_skipped {
-            0 => hash,
-            skipped => format!("{hash}+{skipped}"),
-        })
+        Ok(self.revision_change.identify(&hash))
     }
 
     /// The hash of a backup. Reads all of it.
@@ -452,16 +451,22 @@ impl Backup {
             Some(scan) => scan,
             None => DatabaseScan::from_database(database)?,
         };
-        // If the restore skips revisions, all up to the new one count as compacted, so that clients
-        // read everything again.
-        let (revision, compacted) = match self.changes.revisions_skipped {
-            0 => (summary.revision, summary.compacted),
-            skipped => (summary.revision + skipped, summary.revision + skipped),
+        let (revision, compacted) = match self.revision_change {
+            // All revisions up to the new one count as compacted, so that clients read everything
+            // again.
+            RevisionChange::Bump(changes) if changes.revisions_skipped != 0 => {
+                let bumped = summary.revision + changes.revisions_skipped;
+                (bumped, bumped)
+            }
+            _ => (summary.revision, summary.compacted),
         };
 
         let mut install = store.begin_import(revision, compacted, point)?;
         for entry in database.metadata()? {
             install.import_metadata(&entry)?;
+        }
+        if let RevisionChange::Skip { skip } = self.revision_change {
+            install.import_metadata(&MetadataEntry::Source(skip.source()))?;
         }
 
         if !keys_with_missing_lease.is_empty() {

@@ -47,6 +47,15 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions, dir: Path
         }
         let term = node.wait_for_leadership().await;
 
+        // A restored cluster is stored as a standby until it has skipped, but follows no source.
+        if let Some(skip) = node.pending_revision_skip() {
+            if let Err(error) = node.skip_revisions(term, skip).await {
+                tracing::info!(%error, "cannot skip the revisions that clients may have seen yet");
+                sleep(POLL_INTERVAL).await;
+            }
+            continue;
+        }
+
         let driver = FailoverDriver {
             leader: StandbyLeader {
                 node: &node,

@@ -130,6 +130,7 @@ impl Primary {
     /// epoch. Such a cluster has no lineage, or got one only when it already had copied data.
     fn may_be_legacy_successor_of(&self, other: &Primary) -> bool {
         self.epoch > other.epoch
+            && !self.epoch.follows_skip()
             && self
                 .lineage
                 .as_ref()

@@ -27,6 +27,7 @@ use std::{
 };
 
 use kv_backup::internals::{BeginRestoreError, PendingRestore};
+use kv_core::internals::RevisionSkip;
 use kv_process::{outln, output::print, plain::Plain as EscapeControls, private};
 
 use rebuild::RebuildError;
@@ -113,6 +114,13 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         "\n{}",
         format_possible_loss(survivors[best_index], &loss)
     ))?;
+    let skip = choose_revision_skip(&dirs[best_index], &loss);
+    if skip == RevisionSkip::CompactHistory {
+        outln!(
+            "Not kept: the history of the keys, because clients may know other writes by the revisions after {}. It stays in the old directory.",
+            survivors[best_index].revision
+        );
+    }
     if dirs[best_index].replayed_store.origin().is_standby {
         outln!(
             "It was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones."
@@ -139,10 +147,11 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         BeginRestoreError::NotEmpty => RecoverError::NotEmpty(into.clone()),
         error => RebuildError::TargetDir(into.clone(), error).into(),
     })?;
-    let member = rebuild::rebuild(&dirs[best_index], into, pending_restore)?;
+    let member = rebuild::rebuild(&dirs[best_index], skip, into, pending_restore)?;
 
     outln!(
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
+         It continues at a much higher revision, so that none is used twice.\n\
          Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\
          (--join, or `quorate member add` with --initial-cluster).\n\
          Do not start them with their old data: a majority of them serves the old cluster until it reaches the new one at a member's old address.",
@@ -153,6 +162,18 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         revision = member.revision,
     );
     Ok(())
+}
+
+/// The history is kept unless its end may be wrong: the other members could have replaced the
+/// entries that the survivor did not know to be committed. A watcher that has seen their writes
+/// must not resume at the same revisions.
+fn choose_revision_skip(best: &survivor::SurvivorDir, loss: &PossibleLoss) -> RevisionSkip {
+    let has_uncommitted_writes = best.replayed_store.revision() > best.survivor.revision;
+    if has_uncommitted_writes && !loss.quorum_without_survivors.is_empty() {
+        RevisionSkip::CompactHistory
+    } else {
+        RevisionSkip::KeepHistory
+    }
 }
 
 /// Refuses a survivor whose cluster was interrupted while it copied a backup of another cluster.

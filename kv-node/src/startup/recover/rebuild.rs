@@ -2,8 +2,9 @@
 //!
 //! The directory contains a backup ([`crate::node::maintenance::backup`]) of the survivor's store
 //! with its whole log applied, and an identity whose cluster consists only of this member. The node
-//! restores the backup at its first start, like every founder with a backup. Until the directory is
-//! complete, it is marked as [`PendingRestore`].
+//! restores the backup at its first start, like every founder with a backup, and then skips the
+//! revisions that the lost members may have issued. Until the directory is complete, it is marked
+//! as [`PendingRestore`].
 //!
 //! A *survivor* is a remaining member of a cluster that has lost its quorum. A *founder* is an
 //! initial member, and a `Ballot` is the founders' agreement to bootstrap a cluster.
@@ -14,7 +15,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_backup::internals::{BeginRestoreError, PendingRestore};
+use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
+use kv_core::internals::RevisionSkip;
 use kv_process::private;
 
 use super::survivor::SurvivorDir;
@@ -54,6 +56,7 @@ pub(super) struct RecoveredMember {
 /// When a file operation fails.
 pub(super) fn rebuild(
     best: &SurvivorDir,
+    skip: RevisionSkip,
     target_dir: &Path,
     pending_restore: PendingRestore,
 ) -> Result<RecoveredMember, RebuildError> {
@@ -74,8 +77,11 @@ pub(super) fn rebuild(
         &mut Progress::hidden(),
     )?;
 
+    let revision_change = RevisionChange::Skip { skip };
+    revision_change.save(target_dir)?;
+
     // The backup gets its final name only after the identity, which contains its hash, is stored.
-    let hash = Backup::hash_file(&partial_path)?;
+    let hash = revision_change.identify(&Backup::hash_file(&partial_path)?);
     let member = Member {
         name: best.survivor.name.clone(),
         ..best

@@ -46,6 +46,7 @@ pub(super) async fn admit_clients_when_ready(
     // From now on, this node votes by the rules of Raft alone, without its extra checks of the
     // peers' logs.
     inner.peer_logs.mark_caught_up();
+    node.wait_for_revision_skip().await;
     // An empty cluster whose backup archive has data may have lost its disks, and must not serve.
     if let Some(archive) = &archive {
         empty_cluster::wait_until_safe_to_serve(&node, archive).await;

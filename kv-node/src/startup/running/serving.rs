@@ -282,7 +282,9 @@ impl Running {
                 .clone()
                 .run(dir, deps.free_bytes.clone(), node.timer()),
         );
-        tasks::spawn(node, "alarms", alarms::run(node.clone()));
+        // The alarm for a full store would reject the skip.
+        let alarms = node.after_revision_skip(alarms::run(node.clone()));
+        tasks::spawn(node, "alarms", alarms);
         tasks::spawn(
             node,
             "erase",
@@ -319,12 +321,12 @@ impl Running {
             tasks::spawn(
                 node,
                 "scheduled-backups",
-                schedule::run(
+                node.after_revision_skip(schedule::run(
                     node.clone(),
                     schedule,
                     self.settings.archive_and_standby.clone(),
                     deps.network.snapshot_transfers().write_stats(),
-                ),
+                )),
             );
         }
 
@@ -334,7 +336,7 @@ impl Running {
             let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
             // The archiver compresses, hashes and encrypts megabytes at a time, for which requests
             // must not wait.
-            tasks::spawn_on_own_thread(node, "archiver", archiver);
+            tasks::spawn_on_own_thread(node, "archiver", node.after_revision_skip(archiver));
         }
         tasks::spawn(
             node,

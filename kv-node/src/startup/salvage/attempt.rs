@@ -13,7 +13,7 @@ use std::{
 
 use kv_backup::{
     etcd,
-    internals::{BackupOrigin, write_with_origin},
+    internals::{BackupOrigin, records_ending_at, write_with_origin},
 };
 use kv_core::{MetadataEntry, internals::role};
 use kv_store::internals::salvage::{Candidate, LossReport, Salvage, SalvageError};
@@ -289,7 +289,7 @@ impl SalvageAttempt {
                 metadata,
             },
             origin,
-            || self.salvage.records(compacted),
+            || records_ending_at(self.revision(), compacted, self.salvage.records(compacted)),
             // The user and client address that made each revision.
             || self.salvage.authors(compacted),
             &mut |chunk, remaining_bytes| {

@@ -143,17 +143,17 @@ impl<'a> SalvageReport<'a> {
         lines
     }
 
-    /// If clients may have seen writes that the backup lacks, the command skips revisions and
-    /// compacts the history, so that watchers read everything again.
+    /// The command compacts the history if clients may know other writes by its revisions: some are
+    /// damaged, or other members may have replaced the last entries of the log.
     fn restore_command(&self) -> String {
-        let has_every_write = self.whole && self.members <= 1 && !self.is_standby;
-        let flags = if has_every_write {
+        let is_history_certain = self.whole && (self.members <= 1 || self.replayed_entries == 0);
+        let compaction = if is_history_certain {
             ""
         } else {
-            " --bump-revision 1000000000 --mark-compacted"
+            " --mark-compacted"
         };
         format!(
-            "quorate snapshot restore {} --data-dir NEW-DIR{flags}",
+            "quorate snapshot restore {} --data-dir NEW-DIR --skip-revisions{compaction}",
             shell_quote(self.file)
         )
     }
@@ -216,11 +216,11 @@ mod tests {
 
     #[test]
     fn restore_command_bumps_the_revision_if_writes_may_be_missing() {
-        for (whole, members, is_standby, is_bumped) in [
+        for (whole, members, is_standby, is_compacted) in [
             (true, 1, false, false),
             (false, 1, false, true),
             (true, 3, false, true),
-            (true, 1, true, true),
+            (true, 1, true, false),
         ] {
             let report = SalvageReport {
                 file: Path::new("salvaged.db"),
@@ -229,7 +229,7 @@ mod tests {
                 revision: 7,
                 keys: 1,
                 source: None,
-                replayed_entries: 0,
+                replayed_entries: 1,
                 lost: &[],
                 doubtful: &[],
                 unnamed_keys: false,
@@ -239,9 +239,10 @@ mod tests {
                 members,
             };
 
+            assert!(report.restore_command().contains("--skip-revisions"));
             assert_eq!(
-                report.restore_command().contains("--bump-revision"),
-                is_bumped,
+                report.restore_command().contains("--mark-compacted"),
+                is_compacted,
                 "whole: {whole}, members: {members}, standby: {is_standby}"
             );
         }

@@ -1,0 +1,40 @@
+//! Recognizes the revisions that a restore or a recovery has skipped.
+//!
+//! Every ordinary revision has a record, so a skip shows as a gap in the history. Nothing else has
+//! to be stored, and backups, archives and standbys carry the gap along. The last revision of a gap
+//! is the one at which the new cluster began, so it does not count as skipped.
+
+use kv_core::{State, internals::SkipTarget};
+
+use crate::{HistoryError, Store, StoreFault};
+
+/// Whether the store can have skipped any revisions. Never blocks on the disk.
+pub fn may_have_skipped(store: &Store) -> bool {
+    store.revision() > SkipTarget::FALLBACK_REVISIONS
+}
+
+/// If `revision` was skipped, the revision at which the skip ended. `None` for a compacted one.
+///
+/// # Errors
+/// [`StoreFault`] if the history cannot be read.
+pub fn end_of_skip(store: &Store, revision: i64) -> Result<Option<i64>, StoreFault> {
+    if revision <= State::FIRST_REVISION || !may_have_skipped(store) {
+        return Ok(None);
+    }
+
+    match store.end_of_gap(revision) {
+        Ok(end) => Ok((end > revision).then_some(end)),
+        Err(HistoryError::Compacted(_)) => Ok(None),
+        Err(HistoryError::StoreFault(fault)) => Err(fault),
+    }
+}
+
+/// Like [`end_of_skip`], for a watch that starts at `revision`. Its client has seen the revision
+/// before, so a watch can start at the first skipped revision, but at no later one.
+///
+/// # Errors
+/// As [`end_of_skip`].
+pub fn end_of_skip_for_watch(store: &Store, revision: i64) -> Result<Option<i64>, StoreFault> {
+    let last_seen = (revision - 1).max(store.compacted());
+    Ok(end_of_skip(store, last_seen)?.filter(|end| *end > revision))
+}
