@@ -3,7 +3,7 @@
 //! A diagnosis finds the problems that `quorate status` lists. *Evidence* is what a member reports
 //! about itself and its network links to the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_process::words::list;
 use kv_proto::cluster::{Cluster, Member, Node};
@@ -102,6 +102,14 @@ impl<'a> DiagnosisInput<'a> {
                 evidence: self.evidence.get(&*member.id)?,
             })
         })
+    }
+
+    /// The IDs of the members that get no entries, because their release cannot read them.
+    pub(super) fn held_followers(&self) -> BTreeSet<&'a str> {
+        self.reporters()
+            .flat_map(|reporter| &reporter.evidence.held_followers)
+            .map(String::as_str)
+            .collect()
     }
 
     /// The links of all reporters to current members. Omits unhealthy links to a member that has

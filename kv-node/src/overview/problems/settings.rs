@@ -42,13 +42,7 @@ pub(super) fn diagnose(
 
 /// Reports each member that the leader cannot bring up to date from its log.
 pub(super) fn check_held_followers(input: &DiagnosisInput<'_>) -> Vec<Finding> {
-    let held: BTreeSet<&str> = input
-        .reporters()
-        .flat_map(|reporter| &reporter.evidence.held_followers)
-        .map(String::as_str)
-        .collect();
-
-    let findings = held.into_iter().map(|id| {
+    let findings = input.held_followers().into_iter().map(|id| {
         let name = input.member_name(id);
         Finding::warning(
             Code::ReleaseTooOld,

@@ -16,6 +16,7 @@ pub(in crate::overview) fn failure_tolerance(
     input: &DiagnosisInput<'_>,
     leader_tolerance: i64,
 ) -> i64 {
+    let held = input.held_followers();
     let members = input.cluster.members.iter();
     // A stalled member stores no new entries.
     let working = members.filter(|member| {
@@ -23,7 +24,7 @@ pub(in crate::overview) fn failure_tolerance(
     });
     let usable_voters: Vec<&str> = working
         .map(|member| &*member.id)
-        .filter(|id| !has_unusable_disk(input, id))
+        .filter(|id| !has_unusable_disk(input, id) && !held.contains(id))
         .collect();
 
     let mut broken = input.edges();
@@ -50,9 +51,15 @@ pub(in crate::overview) fn failure_tolerance(
         _ => 0,
     };
 
+    // A held voter answers heartbeats, so the leader's figure includes it.
+    let held_voters = held.iter().filter(|id| input.is_voter(id)).count();
+    let release_tolerance = input.cluster.voters as i64 - (held_voters + quorum) as i64;
+
     // `link_tolerance` is never negative, because open connections may still work on a link whose
-    // probes fail. Only the leader's figure can show that there is no quorum.
-    leader_tolerance.min(link_tolerance as i64)
+    // probes fail. Only the leader's reports can show that there is no quorum.
+    leader_tolerance
+        .min(link_tolerance as i64)
+        .min(release_tolerance)
 }
 
 /// Whether the member reports a stalled or full disk.

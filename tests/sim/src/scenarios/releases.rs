@@ -154,6 +154,7 @@ fn status_reports_a_rollback_that_no_snapshot_can_complete() {
         cluster
             .wait_for_body(0, "/v1/cluster", |report| {
                 report.contains("n1 runs an earlier release that cannot read the log")
+                    && report.contains("Writes fail")
             })
             .await;
         assert!(rolled_back.node.status().last_log_index <= readable_index);
