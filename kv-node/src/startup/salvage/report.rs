@@ -139,7 +139,11 @@ impl<'a> SalvageReport<'a> {
             lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
         }
 
-        lines.push(format!("To use it: {}", self.restore_command()));
+        let command = self.restore_command();
+        if command.ends_with("--mark-compacted") {
+            lines.push("The restore discards the history, so earlier changes can no longer be undone or reverted.".into());
+        }
+        lines.push(format!("To use it: {command}"));
         lines
     }
 
