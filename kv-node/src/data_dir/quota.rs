@@ -149,7 +149,7 @@ impl SpaceMonitor {
 
     /// Whether keys have implicit leases, and writes may end them.
     pub(crate) fn ends_implicit_leases(&self) -> bool {
-        self.may_use(Feature::OwnLeases) && self.store.with_state(has_implicit_leases)
+        self.may_use(Feature::EndingLeases) && self.store.with_state(has_implicit_leases)
     }
 
     pub(crate) fn set_cluster_version(&self, version: u32) {

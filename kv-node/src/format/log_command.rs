@@ -244,7 +244,7 @@ pub(super) fn required_protocol(frame_version: u8) -> u32 {
         LARGE_COPY_VERSION | AMENDMENT_VERSION => Feature::ClusterConfig.min_protocol(),
         WITH_QUOTAS_VERSION => Feature::PrefixQuotas.min_protocol(),
         REVOCATION_VERSION => Feature::BulkRevocation.min_protocol(),
-        ENDING_LEASES_VERSION => Feature::OwnLeases.min_protocol(),
+        ENDING_LEASES_VERSION => Feature::EndingLeases.min_protocol(),
         _ => PROTOCOL,
     }
 }

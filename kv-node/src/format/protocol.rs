@@ -36,7 +36,7 @@ pub(crate) enum Feature {
     /// One log entry revokes many leases, before they expire.
     BulkRevocation,
     /// A write ends the implicit leases that it takes from their keys.
-    OwnLeases,
+    EndingLeases,
 }
 
 impl Feature {
@@ -49,7 +49,7 @@ impl Feature {
             | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
             Feature::TokenSalt | Feature::PrefixQuotas | Feature::BulkRevocation => 4,
-            Feature::OwnLeases => 5,
+            Feature::EndingLeases => 5,
         }
     }
 
@@ -62,7 +62,7 @@ impl Feature {
             LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::ClusterConfig),
             LogCommand::WithQuotas { .. } => Some(Feature::PrefixQuotas),
             LogCommand::RevokeLeases { .. } => Some(Feature::BulkRevocation),
-            LogCommand::EndingLeases { .. } => Some(Feature::OwnLeases),
+            LogCommand::EndingLeases { .. } => Some(Feature::EndingLeases),
         }
     }
 }

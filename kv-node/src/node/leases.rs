@@ -7,7 +7,10 @@ use std::cmp::Reverse;
 
 use kv_core::{
     Caller,
-    internals::{GRANTORS_MAX, Grantor, LeaseCounts, lease_grants, lease_usage},
+    internals::{
+        GRANTORS_MAX, Grantor, LeaseCounts, is_implicit_lease, lease_grants, lease_of_key,
+        lease_usage,
+    },
 };
 
 use super::Node;
@@ -51,6 +54,13 @@ impl Node {
     /// Whether [`Node::admits_lease`] may reject any client.
     pub(crate) fn is_at_lease_limit(&self) -> bool {
         self.store().with_state(lease_usage).without_keys >= self.keyless_leases_max()
+    }
+
+    /// Whether a put of this key with a TTL ends the key's implicit lease. It then adds no lease,
+    /// so the limit must not stop an application that shares its address with one that leaks.
+    pub(crate) fn replaces_lease(&self, key: &[u8]) -> bool {
+        let lease = self.store().with_state(|state| lease_of_key(state, key));
+        is_implicit_lease(lease, key) && self.may_use(Feature::BulkRevocation)
     }
 
     /// Whether this client may grant another lease.

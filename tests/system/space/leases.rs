@@ -87,6 +87,11 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
         }
     }
     run("lease grant 3600").assert_failure(1, TOO_MANY_LEASES);
+    // A refresh only replaces a lease, whereas a new key with a TTL adds one.
+    for (key, status) in [("held", 200), ("new", 429)] {
+        let request = reqwest::Client::new().put(format!("{endpoint}/v1/kv/{key}?ttl=1h"));
+        assert_eq!(request.body("1").send().await.unwrap().status(), status);
+    }
     put(&client, "a", "1").await.unwrap();
 
     // With authentication, clients are told apart by user instead of by address, so `app` can still

@@ -105,7 +105,9 @@ async fn propose_grant(
     choice: IdChoice<'_>,
     ttl_s: i64,
 ) -> Result<GrantedLease, ApiError> {
-    if session.node().is_at_lease_limit() {
+    let node = session.node();
+    let is_refresh = || matches!(choice, IdChoice::ForKey(key) if node.replaces_lease(key));
+    if node.is_at_lease_limit() && !is_refresh() {
         Box::pin(check_lease_limit(session)).await?;
     }
 
