@@ -34,7 +34,7 @@ class Checks:
         self.check_archive(revision, keys)
 
     def check_primary(self) -> tuple[int, Keys]:
-        """Checks keys, names and permissions. Returns a revision, and the keys that it has."""
+        """Checks keys, names, TTLs and permissions. Returns a revision, and its keys."""
         self._load.wait_for_writes()
         ledger = self._load.ledger.copy()
         nodes = self._system.primary.nodes
@@ -48,6 +48,7 @@ class Checks:
             require_none(f"{node.name} differs from {nodes[0].name}", copy_differences(keys, found))
 
         self._check_names()
+        self._load.refreshes.check_keys()
         for port in [self._system.store_port, *(node.client_port for node in nodes)]:
             self._check_permissions(port)
         return revision, keys

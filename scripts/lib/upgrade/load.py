@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import operator
 from base64 import b64decode
 from functools import partial
 
@@ -12,6 +13,7 @@ from launcher.verdict import Violation
 
 from .clients import Session
 from .ledger import KEY_PREFIX, Event, Ledger
+from .refreshes import Refreshes
 from .system import LEASED_PREFIX, LOAD_USER, System
 
 KEY_PAUSE_SECONDS = 0.1
@@ -24,6 +26,7 @@ class Load(Workers):
     def __init__(self, system: System) -> None:
         super().__init__()
         self.ledger = Ledger()
+        self.refreshes = Refreshes(system)
         # The responses of requests that an outage or a fence has kept from succeeding.
         self.failures: list[Response] = []
         self._system = system
@@ -36,19 +39,22 @@ class Load(Workers):
 
         self.repeat(KEY_PAUSE_SECONDS, partial(self._put_key, store_session()))
         self.repeat(OTHER_PAUSE_SECONDS, partial(self._put_leased_key, store_session()))
+        self.repeat(KEY_PAUSE_SECONDS, self.refreshes.refresh_over_rest)
+        self.repeat(OTHER_PAUSE_SECONDS, self.refreshes.refresh_with_command)
         self.repeat(OTHER_PAUSE_SECONDS, partial(self._put_forbidden_key, store_session()))
         self.repeat(OTHER_PAUSE_SECONDS, partial(self._register, system.session(system.web_port)))
 
     def wait_for_writes(self) -> None:
-        """Waits until some more keys and names have been acknowledged."""
-        ledger = self.ledger
-        key_count = len(ledger.keys) + WRITES_PER_WAIT
-        name_count = len(ledger.names) + WRITES_PER_WAIT
+        """Waits until some more keys, names and refreshes of each kind have been acknowledged."""
+        targets = [count + WRITES_PER_WAIT for count in self._acknowledged_counts()]
         self._system.processes.poll(
-            "the system accepts keys and names",
-            lambda: len(ledger.keys) >= key_count and len(ledger.names) >= name_count,
+            "the system accepts keys, names and refreshes",
+            lambda: all(map(operator.ge, self._acknowledged_counts(), targets)),
             explain=lambda _: "".join(f"\n  {response}" for response in self.failures[-5:]),
         )
+
+    def _acknowledged_counts(self) -> list[int]:
+        return [len(self.ledger.keys), len(self.ledger.names), *self.refreshes.counts.values()]
 
     def _put_key(self, session: Session) -> None:
         key = f"{KEY_PREFIX}{next(self._numbers)}"

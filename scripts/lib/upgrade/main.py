@@ -44,6 +44,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     report.figures = {
         "keys": len(load.ledger.keys),
         "names": len(load.ledger.names),
+        "refreshes": sum(load.refreshes.counts.values()),
         "failed requests": len(load.failures),
     }
     report.summary = [", ".join(f"{title}: {count}" for title, count in report.figures.items())]
@@ -71,9 +72,16 @@ class Drill:
             checks.check_all(self._watch)
 
         with _stage("the complete upgrade"):
-            self._upgrade(current, held_at=None)
-            for site in (system.standby, system.primary):
-                system.wait_for_status(site, "the upgrade is complete", _is_upgrade_complete)
+            self._upgrade_completely(current)
+            checks.check_all(self._watch)
+
+        # Now the logs have entries that the earlier release cannot read.
+        with _stage("the rollback of the complete upgrade"):
+            self._roll_back(earlier)
+            checks.check_all(self._watch)
+
+        with _stage("the final upgrade"):
+            self._upgrade_completely(current)
             checks.check_all(self._watch)
 
         with _stage("the promotion of the standby"):
@@ -86,6 +94,11 @@ class Drill:
         self._replace_nodes(self._system.standby, build, held_at)
         self._replace_nodes(self._system.primary, build, held_at)
         self._replace_frontend(build)
+
+    def _upgrade_completely(self, build: Build) -> None:
+        self._upgrade(build, held_at=None)
+        for site in (self._system.standby, self._system.primary):
+            self._system.wait_for_status(site, "the upgrade is complete", _is_upgrade_complete)
 
     def _roll_back(self, build: Build) -> None:
         """Reverses the order of an upgrade, so that no other mix of releases occurs."""
