@@ -244,11 +244,12 @@ async fn run_scenario(
     }
 
     outln!("checking {} operations …", history.len());
-    let has_other_writers = is_user_cluster || run.site.is_some();
+    let is_upgrade = args.fault == Some(Scenario::Upgrade);
+    let has_other_writers = is_user_cluster || run.site.is_some() || is_upgrade;
     let settings = Settings {
         // Skips the read-your-writes check: older releases acknowledge a write before they apply it
         // locally.
-        older_release: args.fault == Some(Scenario::Upgrade),
+        older_release: is_upgrade,
         ..checker_settings(&run.faults, has_other_writers)
     };
     let history_report =

@@ -112,12 +112,13 @@ pub(crate) async fn run(
         .map(|url| Visitors::start(&url, load.ops_per_s, &recorder))
         .transpose()?;
 
-    let mut web_app_writes = OutsideWrites::default();
-    // Visitors make the web apps write, outside the history. Those revisions are recorded only in a
-    // temporary cluster, which has no other writers.
-    let records_web_app_writes = visitors.is_some() && cluster.is_temporary();
+    let mut recorded_writes = OutsideWrites::default();
+    // Visitors make the web apps write, and an upgrade refreshes keys, both outside the history.
+    // Those revisions are recorded only in a temporary cluster, which has no other writers.
+    let has_outside_writes = visitors.is_some() || schedule.scenario == Scenario::Upgrade;
+    let records_outside_writes = has_outside_writes && cluster.is_temporary();
     let recording =
-        outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut web_app_writes);
+        outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut recorded_writes);
     let injecting = inject_under_load(
         cluster,
         schedule,
@@ -129,7 +130,7 @@ pub(crate) async fn run(
     );
     let outcome = tokio::select! {
         outcome = injecting => outcome,
-        never = recording, if records_web_app_writes => match never {},
+        never = recording, if records_outside_writes => match never {},
     };
 
     // Finish the visitors before returning any error, because that deletes the names that they have
@@ -140,7 +141,7 @@ pub(crate) async fn run(
     };
     let mut run = RunResults {
         site,
-        outside_writes: web_app_writes,
+        outside_writes: recorded_writes,
         ..outcome?
     };
 

@@ -1,17 +1,23 @@
-//! Upgrade support for a cluster that the run has started: moves nodes from the initial build to
-//! this one, runs commands of either build, and starts a standby.
+//! Upgrade support for a cluster that the run has started: moves nodes between the initial build
+//! and this one, runs commands of either build, and starts a standby.
 
 use anyhow::{Context, bail, ensure};
 use tokio::process::Command;
 
-use super::{Build, Cluster, Deployment, NodeLauncher, current_binary};
+use super::{Build, Cluster, Deployment, NodeLauncher};
 
 impl Cluster {
     /// Restarts a node with the currently running binary and its existing data, and waits until
     /// every node serves requests.
     pub(crate) async fn upgrade(&mut self, name: &str) -> anyhow::Result<()> {
+        self.replace_program(name, Build::Current).await
+    }
+
+    /// Like [`Cluster::upgrade`], with either build.
+    pub(crate) async fn replace_program(&mut self, name: &str, build: Build) -> anyhow::Result<()> {
+        let binary = self.node_launcher()?.binary(build)?;
         self.terminate(name).await?;
-        self.node_mut(name)?.as_local_mut()?.process.program.binary = current_binary()?;
+        self.node_mut(name)?.as_local_mut()?.process.program.binary = binary;
         self.start_node(name)?;
         self.wait_until_serving().await
     }

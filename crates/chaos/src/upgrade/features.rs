@@ -6,9 +6,10 @@
 use kv_process::outln;
 use quorate_checkers::Check;
 
-use super::{standby, versions};
+use super::{rollback, standby, versions};
 use crate::{
     cluster::{Build, Cluster},
+    fault_timer::FaultTimer,
     harness_check::check_from_result,
     workload::{self, Recorder},
 };
@@ -24,6 +25,8 @@ pub(crate) struct FeatureChecks {
     undo_results: AttemptResults,
     standby_results: AttemptResults,
     status_results: AttemptResults,
+    /// The number of acknowledged refreshes of keys with a TTL, or what went wrong with them.
+    refreshes: anyhow::Result<usize>,
 }
 
 impl FeatureChecks {
@@ -38,7 +41,7 @@ impl FeatureChecks {
             .await?;
         if !help.contains("--standby-of") {
             outln!(
-                "left out: undo, the standby and the versions in the status, because --binary is older than 0.1.2"
+                "left out: undo, TTL keys, the rollback, the standby and the versions in the status, because --binary is older than 0.1.2"
             );
             return Ok(None);
         }
@@ -50,7 +53,21 @@ impl FeatureChecks {
             undo_results: AttemptResults::default(),
             standby_results: AttemptResults::default(),
             status_results: AttemptResults::default(),
+            refreshes: Ok(0),
         }))
+    }
+
+    /// Upgrades both clusters, and rolls them back.
+    pub(super) async fn try_rollback(
+        &mut self,
+        primary: &mut Cluster,
+        step_timer: &FaultTimer,
+    ) -> anyhow::Result<()> {
+        rollback::upgrade_and_roll_back(primary, &mut self.standby, step_timer).await
+    }
+
+    pub(super) fn record_refreshes(&mut self, refreshes: anyhow::Result<usize>) {
+        self.refreshes = refreshes;
     }
 
     pub(super) async fn upgrade_standby(&mut self, node: &str) -> anyhow::Result<()> {
@@ -110,12 +127,18 @@ impl FeatureChecks {
     }
 
     /// Promotes the standby, and returns all results. Afterwards the primary serves no clients.
-    pub(crate) async fn finish(self, primary: &Cluster) -> anyhow::Result<[Check; 4]> {
+    pub(crate) async fn finish(self, primary: &Cluster) -> anyhow::Result<[Check; 5]> {
         let promoted = standby::check_promotion(&self.standby, primary).await;
         self.standby.shut_down().await?;
 
         let promotion_count = 1;
         Ok([
+            check_from_result(
+                "keys with a TTL stay, and no refresh is rejected",
+                self.refreshes.as_ref().map_or(0, |count| *count),
+                "refreshes",
+                self.refreshes.map(drop),
+            ),
             self.undo_results
                 .into_check("undo works through every member at every stage", "attempts"),
             self.status_results

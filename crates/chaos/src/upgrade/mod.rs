@@ -1,17 +1,50 @@
 //! A rolling upgrade, and what must keep working at each of its stages.
 
 mod features;
+mod refreshes;
+mod rollback;
 mod standby;
 mod versions;
+
+use std::cell::Cell;
 
 use crate::cluster::{Build, Cluster};
 use crate::fault_timer::FaultTimer;
 pub(crate) use features::FeatureChecks;
+use refreshes::Refresher;
+
+/// Tries an upgrade with a rollback, and then upgrades for good, all while keys with a TTL are
+/// refreshed. Without `feature_checks`, the initial build is too old for all but the last part.
+pub(crate) async fn run(
+    cluster: &mut Cluster,
+    order: &[String],
+    step_timer: &FaultTimer,
+    feature_checks: Option<&mut FeatureChecks>,
+) -> anyhow::Result<()> {
+    let Some(feature_checks) = feature_checks else {
+        return upgrade_in_order(cluster, order, step_timer, None).await;
+    };
+
+    let refresher = Refresher::new(cluster)?;
+    let is_done = Cell::new(false);
+    let steps = async {
+        let mut result = feature_checks.try_rollback(cluster, step_timer).await;
+        if result.is_ok() {
+            result = upgrade_in_order(cluster, order, step_timer, Some(&mut *feature_checks)).await;
+        }
+        is_done.set(true);
+        result
+    };
+
+    let (result, refreshes) = tokio::join!(Box::pin(steps), Box::pin(refresher.run(&is_done)));
+    feature_checks.record_refreshes(refreshes);
+    result
+}
 
 /// Upgrades the nodes to this build, one after the other. While there are nodes of both builds,
 /// each build leads for a while, and sends its data to an empty node of the other build.
 /// `Build::Initial` is the old build, and `Build::Current` is this one.
-pub(crate) async fn run(
+async fn upgrade_in_order(
     cluster: &mut Cluster,
     order: &[String],
     step_timer: &FaultTimer,
