@@ -7,8 +7,10 @@
 
 use kv_core::internals::LogCommand;
 
-/// The newest version that this build speaks.
-pub(crate) const PROTOCOL: u32 = Formats::NEWEST.protocol;
+/// The newest version that this build speaks. It is a literal because it sizes an array: with a
+/// call of `Formats::new` in its value, an optimized build fails with a cycle in the compiler.
+pub(crate) const PROTOCOL: u32 = 5;
+const _: () = assert!(PROTOCOL == Formats::NEWEST.protocol);
 /// The oldest version that this build speaks. Consecutive releases must have one in common.
 pub(crate) const PROTOCOL_MIN: u32 = 1;
 /// The version of 0.1.5, the last release that states its version neither in the membership nor to
