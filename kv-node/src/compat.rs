@@ -129,6 +129,7 @@ impl From<Config> for Settings {
             free_inodes: crate::runtime::resources::free_inodes,
             // The node probes its links, and logs the problems that it finds.
             runs_diagnostics: true,
+            keyless_leases_max: None,
             // The name, zone and URLs are not saved as defaults for the next start.
             flags_to_persist: None,
         }

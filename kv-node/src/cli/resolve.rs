@@ -162,6 +162,7 @@ impl Args {
             free_inodes: crate::runtime::resources::free_inodes,
             // The node probes its links to peers, and logs problems.
             runs_diagnostics: true,
+            keyless_leases_max: None,
             flags_to_persist: Some(local_member),
         })
     }

@@ -111,6 +111,9 @@ pub struct Settings {
     pub free_inodes: fn(&std::path::Path) -> Option<u64>,
     /// Whether the node probes its links to peers and logs problems. Off only in simulations.
     pub runs_diagnostics: bool,
+    /// Replaces the limit on leases without keys, which follows from the quota. Only simulations
+    /// set it, to reach the limit with few requests.
+    pub keyless_leases_max: Option<u64>,
     /// The name, zone and URLs to save in the data directory for the next start. `None` if the
     /// settings come from a `Config` rather than from flags.
     pub(crate) flags_to_persist: Option<LastStart>,

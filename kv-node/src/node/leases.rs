@@ -48,7 +48,9 @@ impl Node {
 
     /// The number of leases without keys at which the clients that hold the most are refused more.
     pub(crate) fn keyless_leases_max(&self) -> u64 {
-        (self.inner.space.quota_bytes() / QUOTA_BYTES_PER_KEYLESS_LEASE).max(KEYLESS_LEASES_MIN)
+        let by_quota = self.inner.space.quota_bytes() / QUOTA_BYTES_PER_KEYLESS_LEASE;
+        let limit = self.inner.keyless_leases_max;
+        limit.unwrap_or(by_quota.max(KEYLESS_LEASES_MIN))
     }
 
     /// Whether [`Node::admits_lease`] may reject any client.

@@ -113,6 +113,8 @@ pub(crate) struct NodeInner {
     pub(crate) ids: Ids,
     pub(crate) limits: Limits,
     pub(crate) lease_ttl_s_min: i64,
+    /// Replaces the limit that follows from the quota.
+    pub(crate) keyless_leases_max: Option<u64>,
     pub(crate) leadership: Leadership,
     /// When this node last heard from the leader.
     pub(crate) leader_contact: LeaderContact,

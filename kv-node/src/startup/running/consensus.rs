@@ -201,6 +201,7 @@ impl Running {
                 ids,
                 limits: self.settings.limits.clone(),
                 lease_ttl_s_min: self.settings.lease_ttl_s_min(),
+                keyless_leases_max: self.settings.keyless_leases_max,
                 leadership,
                 leader_contact,
                 peer_logs,
