@@ -1,6 +1,6 @@
 //! `lease grant|revoke|timetolive|list|keep-alive|prune`.
 
-mod prune;
+pub(crate) mod prune;
 
 use std::time::Duration;
 

@@ -116,6 +116,7 @@ pub mod internals {
     pub use crate::help::{
         completion::completion, concise::with_concise_help, suggestions::with_safe_suggestions,
     };
+    pub use crate::lease::prune::run_lease_prune;
     pub use crate::threads::few_worker_threads;
     pub use crate::unoptimized::BUILD_WARNING;
 }

@@ -57,7 +57,7 @@ impl VersionTracker {
     }
 
     fn derive_version(metrics: &RaftServerMetrics<TypeConfig>, versions: &MemberVersions) -> u32 {
-        test_only_bug!("absent-member-disables-features" if other_members(metrics).any(|(id, _)| !versions.has_answered(id)) => return 0);
+        test_only_bug!("absent-member-disables-features" if other_members(metrics).any(|(id, _)| !versions.has_answered(id)) => return Feature::BulkRevocation.min_protocol() - 1);
         versions.cluster_version(other_members(metrics))
     }
 

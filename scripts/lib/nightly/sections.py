@@ -611,7 +611,10 @@ SECTIONS = [
         mode_flags=["--operators", "--seconds", "60"],
     ),
     _simulation_section(
-        "sim-quotas", "prefix quotas", budget_minutes=1, mode_flags=["--quotas", "--seconds", "60"]
+        "sim-quotas",
+        "prefix quotas, TTL keys and leases",
+        budget_minutes=1,
+        mode_flags=["--quotas", "--seconds", "60"],
     ),
     _simulation_section(
         "sim-outage",

@@ -346,7 +346,13 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "openraft-times-elections" => Some("--busy"),
         // `--outage` checks that a healthy majority serves while faults last.
         "useless-leader-stays" => Some("--outage"),
-        "quota-ignores-compaction" => Some("--quotas"),
+        // `--quotas` also has keys with a TTL, absent and rolled-back members, and `lease prune`.
+        "quota-ignores-compaction"
+        | "replaced-lease-counts-as-expired"
+        | "own-lease-outlives-its-key"
+        | "absent-member-disables-features"
+        | "rollback-unnoticed"
+        | "prune-ignores-renewal-schedule" => Some("--quotas"),
         // `--restores` simulates lost, restored and copied disks, and recoveries.
         "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
             Some("--restores=disks")

@@ -27,6 +27,7 @@ const RECENT_RECORD_COUNT: usize = 20;
 pub(crate) type History = Arc<Mutex<Vec<Record>>>;
 
 /// One client.
+#[derive(Clone)]
 pub(crate) struct Client {
     /// Unique among the clients.
     pub number: u32,

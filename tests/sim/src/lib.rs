@@ -58,6 +58,7 @@ mod simulate;
 mod sites;
 mod standby;
 mod trace;
+mod ttl;
 mod verdict;
 mod watchers;
 mod wire;

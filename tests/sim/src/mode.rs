@@ -25,7 +25,7 @@ pub(crate) struct PlanMode {
     /// Also flip bits in the stores, which the nodes must repair
     #[arg(long, group = "kind")]
     damage: bool,
-    /// Also set and change prefix quotas, which reject some writes
+    /// Add prefix quotas, keys with a TTL, undo, revert, rollbacks of members and `lease prune`
     #[arg(long, group = "kind")]
     quotas: bool,
     /// Check that a healthy majority serves while faults last
@@ -45,7 +45,9 @@ impl PlanMode {
             None if self.busy => Plan::for_busy_machine(seed, self.seconds),
             None if self.operators => Plan::from_seed(seed, self.seconds).with_operators(),
             None if self.damage => Plan::from_seed(seed, self.seconds).with_damage(),
-            None if self.quotas => Plan::from_seed(seed, self.seconds).with_quotas(),
+            None if self.quotas => Plan::from_seed(seed, self.seconds)
+                .with_quotas()
+                .with_ttl_keys(),
             None => Plan::from_seed(seed, self.seconds),
         }
     }

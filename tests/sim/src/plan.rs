@@ -34,6 +34,10 @@ pub(crate) struct Plan {
     /// Whether a client sets and changes prefix quotas.
     #[serde(default)]
     pub has_quotas: bool,
+    /// Whether applications write keys with a TTL, while operators undo, revert, roll back members
+    /// and prune leases. See [`crate::ttl`].
+    #[serde(default)]
+    pub has_ttl_keys: bool,
 }
 
 /// The settings of the cluster.
@@ -73,6 +77,9 @@ pub(crate) struct ClusterSettings {
     /// of a run, and thus what a known seed tests.
     #[serde(default)]
     pub diagnoses: bool,
+    /// Replaces the nodes' limit on leases without keys.
+    #[serde(default)]
+    pub keyless_leases_max: Option<u64>,
 }
 
 /// The load.
@@ -289,7 +296,7 @@ impl Plan {
 
     /// Whether some clients write keys without recording that in the history of requests.
     pub(crate) fn has_unrecorded_writes(&self) -> bool {
-        self.load.operators > 0 || self.outage.is_some()
+        self.load.operators > 0 || self.outage.is_some() || self.has_ttl_keys
     }
 
     /// Shortens the run so that it ends soon after the last fault.
@@ -329,6 +336,7 @@ impl Plan {
             keeps_leader: false,
             outage: None,
             has_quotas: false,
+            has_ttl_keys: false,
         }
     }
 
@@ -450,6 +458,7 @@ impl ClusterSettings {
             has_names: false,
             has_large_values: false,
             diagnoses: false,
+            keyless_leases_max: None,
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::{
     settings::ExternalStorage,
     standby,
     trace::Trace,
+    ttl::TtlWorkload,
     verdict::Verdict,
     watchers::{WatchProgress, Watcher},
 };
@@ -42,6 +43,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_LEASE_CLIENT: u32 = 100;
 const FIRST_WATCHER: u32 = 200;
 const FIRST_OPERATOR: u32 = 300;
+const FIRST_TTL_CLIENT: u32 = 400;
 const QUOTA_ADMIN: u32 = 700;
 const QUOTA_PROBE: u32 = 701;
 const COMPACTOR: u32 = 800;
@@ -154,6 +156,7 @@ impl Run {
             standby.start();
         }
 
+        let mut counts = BTreeMap::new();
         if self.wait_until_all_serve("the start").await {
             let invariants = Invariants::new(self.cluster.clone(), self.verdict.clone());
             let checker = tokio::spawn(invariants.clone().check_periodically());
@@ -161,8 +164,9 @@ impl Run {
             let (mut watchers, watch_progress) = self.start_watchers(&shutdown);
 
             let term_before = self.latest_term().await;
+            let ttl_workload = self.ttl_workload();
             match self.check_quota_enforcement().await {
-                Ok(()) => self.run_with_faults().await,
+                Ok(()) => self.run_with_faults(ttl_workload.as_ref()).await,
                 Err(violation) => self.verdict.add_violation(violation.to_owned()),
             }
             let term_after = self.latest_term().await;
@@ -175,6 +179,9 @@ impl Run {
             if self.restart_members_and_wait_until_serving().await {
                 self.check_watches_receive_last_write(&watch_progress).await;
                 self.check_rewrites().await;
+                if let Some(workload) = ttl_workload {
+                    counts = Box::pin(workload.finish()).await;
+                }
                 self.check_standby().await;
             }
 
@@ -186,7 +193,8 @@ impl Run {
         }
 
         let history = std::mem::take(&mut *self.history.lock());
-        (self.outcome(&history), history)
+        counts.extend(quotas::count_rejections(&history));
+        (self.outcome(&history, counts), history)
     }
 
     /// If the plan has quotas, checks before any fault that a full quota rejects writes, and that a
@@ -230,9 +238,15 @@ impl Run {
         terms_and_leaders.map(|(term, _)| term).max().unwrap_or(0)
     }
 
+    fn ttl_workload(&self) -> Option<TtlWorkload> {
+        let new_client = |offset| self.client(FIRST_TTL_CLIENT + offset);
+        self.plan
+            .has_ttl_keys
+            .then(|| TtlWorkload::new(self.injector(), &self.plan.cluster, new_client))
+    }
+
     /// Runs the load and the faults.
-    async fn run_with_faults(&self) {
-        let started_at = Instant::now();
+    async fn run_with_faults(&self, ttl_workload: Option<&TtlWorkload>) {
         let mut clients = JoinSet::new();
         let shutdown = CancellationToken::new();
         for number in 0..self.plan.load.clients {
@@ -250,6 +264,13 @@ impl Run {
                 .with_shutdown(&shutdown);
             clients.spawn(operators::run(client, self.rewrites.clone()));
         }
+
+        // Its first stage runs before the faults, the compactions and the changes of quotas.
+        if let Some(workload) = ttl_workload {
+            Box::pin(workload.start(&mut clients, &shutdown)).await;
+        }
+
+        let started_at = Instant::now();
         if self.plan.has_quotas {
             let client = self.client(QUOTA_ADMIN).with_shutdown(&shutdown);
             clients.spawn(quotas::run(client));
@@ -415,7 +436,7 @@ impl Run {
         true
     }
 
-    fn outcome(&self, history: &[Record]) -> Outcome {
+    fn outcome(&self, history: &[Record], counts: BTreeMap<String, u64>) -> Outcome {
         let (trace_hash, event_count) = self.trace.hash_and_event_count();
         let acknowledged = history
             .iter()
@@ -441,7 +462,7 @@ impl Run {
                 + self.plan.outage.as_ref().map_or(0, Outage::fault_count))
                 as u64,
             power_cuts: power_cuts.sum(),
-            counts: quotas::count_rejections(history),
+            counts,
             violations: self.verdict.violations(),
         }
     }

@@ -95,6 +95,7 @@ pub(crate) fn node_settings(
     settings.free_inodes = |_| None;
     // Whether the node probes its links and logs the problems that it finds.
     settings.runs_diagnostics = cluster.diagnoses;
+    settings.keyless_leases_max = cluster.keyless_leases_max;
 
     if let Some(archive) = &mut settings.archive_and_standby.archive {
         storage.attach_object_store(archive, process.host);

@@ -4,6 +4,7 @@ mod summary;
 
 use std::time::Duration;
 
+use clap::{Args, FromArgMatches};
 use kv_client::{Client, Error, internals::prune_leases};
 use kv_process::{errln, shell};
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
@@ -185,6 +186,27 @@ fn revocation_failure(revoked: u64, error: Error) -> Failure {
             format!("at least {revoked} leases were revoked; run the command again for the rest");
     }
     failure
+}
+
+/// Runs `lease prune --yes` with further flags, and returns the number of revoked leases instead of
+/// printing a report. It lets the simulation run the command in its own process.
+///
+/// # Errors
+/// If the flags are invalid, or a request fails.
+pub async fn run_lease_prune(
+    client: &Client,
+    flags: &[&str],
+) -> Result<u64, Box<dyn std::error::Error + Send + Sync>> {
+    let command = clap::Command::new("prune").no_binary_name(true);
+    let matches = LeasePruneArgs::augment_args(command).try_get_matches_from(flags)?;
+    let args = LeasePruneArgs::from_arg_matches(&matches)?;
+
+    let preview = Box::pin(Preview::fetch(client, &args)).await?;
+    if args.dry_run {
+        return Ok(0);
+    }
+    let revoked = Box::pin(preview.revoke(client, &args)).await;
+    revoked.map_err(|failure| failure.message.into())
 }
 
 impl Session {

@@ -2,6 +2,7 @@
 //! running.
 
 pub(crate) mod disks;
+mod earlier_release;
 mod lifecycle;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 
 use kv_node::{
     Env, Node, RunError, Running,
-    internals::{CachingResolver, DataDir, StoredIdentity, without_ports},
+    internals::{CachingResolver, DataDir, Formats, StoredIdentity, without_ports},
 };
 use kv_store::sim::SimDir;
 use kv_wal::{
@@ -35,6 +36,7 @@ pub(crate) use self::{
 };
 use self::{
     disks::{log_options, run_log_writer, store_options},
+    earlier_release::check_new_entries,
     lifecycle::{ExitSlot, ProcessLifecycle, StopMode},
 };
 use crate::{
@@ -226,7 +228,7 @@ impl Machine {
         self.identity = Arc::new(Mutex::new(identity));
 
         let settings = settings::node_settings(process, &self.cluster, &self.storage, &self.net)?;
-        let store_format = settings.formats.store;
+        let formats = settings.formats;
         let resolver = settings.name_resolver.clone();
         // Opens the node without binding any socket.
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
@@ -250,13 +252,7 @@ impl Machine {
         let wal = Arc::default();
         Ok(PreparedProcess {
             running,
-            env: self.build_env(
-                process,
-                store_format,
-                resolver,
-                killed.clone(),
-                Arc::clone(&wal),
-            ),
+            env: self.build_env(process, formats, resolver, killed.clone(), Arc::clone(&wal)),
             process,
             killed,
             disk: self.disk.clone(),
@@ -280,7 +276,7 @@ impl Machine {
     fn build_env(
         &self,
         process: Process,
-        store_format: u32,
+        formats: Formats,
         resolver: Arc<CachingResolver>,
         killed: CancellationToken,
         wal_slot: Arc<Mutex<Option<Wal>>>,
@@ -312,6 +308,11 @@ impl Machine {
                     verdict.add_violation(format!("node {host} {violation}"));
                 }
 
+                if formats != Formats::NEWEST {
+                    let check = check_new_entries(wal.clone(), formats, host, verdict.clone());
+                    tokio::spawn(killed.clone().run_until_cancelled_owned(check));
+                }
+
                 let driver = run_log_writer(
                     wal.clone(),
                     durability.clone(),
@@ -327,7 +328,7 @@ impl Machine {
                 Ok(kv_store::internals::open_simulated(
                     &store,
                     options,
-                    store_format,
+                    formats.store,
                 )?)
             }),
             dial: self.net.dial(process, resolver),

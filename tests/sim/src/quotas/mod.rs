@@ -24,8 +24,9 @@ use crate::{
 };
 
 /// The clients use the keys `r/0` to `r/29`, of which each prefix covers 11. `r/0` has no quota,
-/// because the last write of a run goes to it and must succeed.
-const PREFIXES: [&str; 2] = ["r/1", "r/2"];
+/// because the last write of a run goes to it and must succeed. `t/0/` has the keys of
+/// one of the applications in [`crate::ttl`].
+const PREFIXES: [&str; 3] = ["r/1", "r/2", "t/0/"];
 const KEY_COUNT: u64 = 30;
 const FIRST_CRASH_S: u64 = 4;
 const CRASH_INTERVAL_S: usize = 8;

@@ -135,6 +135,7 @@ impl Setup {
             has_large_values: false,
             // The nodes do not probe the links between them.
             diagnoses: false,
+            keyless_leases_max: None,
         };
 
         Setup {

@@ -108,6 +108,7 @@ impl TestCluster {
             has_large_values: false,
             // Nodes probe their links.
             diagnoses: true,
+            keyless_leases_max: None,
         };
 
         let machines = (0..machine_count).map(|host| {

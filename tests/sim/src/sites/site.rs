@@ -78,6 +78,7 @@ impl Site {
             has_large_values: false,
             // The nodes do not probe their links.
             diagnoses: false,
+            keyless_leases_max: None,
         };
 
         let new_machine = |index| {
