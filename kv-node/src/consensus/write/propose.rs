@@ -204,7 +204,9 @@ impl Proposer {
         };
 
         let mut leadership = self.leadership.clone();
-        let retry_deadline = leadership.retry_deadline().min(deadline);
+        // The last attempt needs time to be refused. Otherwise it would time out, and a write that
+        // was never appended would get an unknown outcome.
+        let retry_deadline = leadership.retry_deadline().min(deadline - REROUTE_PAUSE);
         let result = leadership
             .retry_on_leader(retry_deadline, REROUTE_PAUSE, attempt)
             .await;
