@@ -1,5 +1,6 @@
 //! Tells which features the cluster may use, from the versions in its membership (see
-//! [`super::versions`]). `--compatible-with` lowers the version that a member records.
+//! [`super::versions`]). `--compatible-with` lowers the version that a member records. A leader
+//! also counts the versions that its followers state, which it learns before they are recorded.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::{control::ControlClient, versions::MemberVersions};
 use crate::{
+    consensus::peer::stated_versions::StatedVersions,
     consensus::raft::Raft,
     consensus::raft::roles::RoleWatcher,
     data_dir::quota::SpaceMonitor,
@@ -29,6 +31,7 @@ pub(crate) struct VersionTracker {
     /// Decides which rules apply to writes, for which it needs the cluster's version.
     space: SpaceMonitor,
     versions: Arc<Mutex<MemberVersions>>,
+    stated_versions: StatedVersions,
 }
 
 impl VersionTracker {
@@ -39,6 +42,7 @@ impl VersionTracker {
         raft: &Raft,
         client: ControlClient,
         space: SpaceMonitor,
+        stated_versions: StatedVersions,
     ) -> VersionTracker {
         let tracker = VersionTracker {
             space,
@@ -46,6 +50,7 @@ impl VersionTracker {
             metrics: RoleWatcher::new(raft),
             client,
             versions: Arc::new(Mutex::new(MemberVersions::new(local_version))),
+            stated_versions,
         };
         tracker.publish();
         tracker
@@ -53,12 +58,17 @@ impl VersionTracker {
 
     /// The lowest version among the voters and learners, whether or not they are running.
     pub(crate) fn cluster_version(&self) -> u32 {
-        Self::derive_version(&self.metrics.borrow_watched(), &self.versions.lock())
+        self.derive_version(&self.metrics.borrow_watched(), &self.versions.lock())
     }
 
-    fn derive_version(metrics: &RaftServerMetrics<TypeConfig>, versions: &MemberVersions) -> u32 {
+    fn derive_version(
+        &self,
+        metrics: &RaftServerMetrics<TypeConfig>,
+        versions: &MemberVersions,
+    ) -> u32 {
         test_only_bug!("absent-member-disables-features" if other_members(metrics).any(|(id, _)| !versions.has_answered(id)) => return Feature::BulkRevocation.min_protocol() - 1);
-        versions.cluster_version(other_members(metrics))
+        let recorded = versions.cluster_version(other_members(metrics));
+        recorded.min(self.stated_versions.lowest())
     }
 
     /// Whether the cluster's version includes a feature.
@@ -70,8 +80,10 @@ impl VersionTracker {
     /// Raft has stopped.
     pub(crate) async fn run(self) {
         let mut metrics = self.metrics.clone();
+        let mut stated_versions = self.stated_versions.subscribe();
         loop {
             metrics.borrow_and_update();
+            stated_versions.mark_unchanged();
             self.publish();
 
             let poll = async {
@@ -86,6 +98,7 @@ impl VersionTracker {
                 changed = metrics.changed() => if changed.is_err() {
                     return;
                 },
+                _ = stated_versions.changed() => {}
                 () = poll => {}
             }
         }
@@ -132,7 +145,7 @@ impl VersionTracker {
         let metrics = self.metrics.borrow_watched();
         let versions = self.versions.lock();
         self.space
-            .set_cluster_version(Self::derive_version(&metrics, &versions));
+            .set_cluster_version(self.derive_version(&metrics, &versions));
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `network`, `connection` | send gRPC calls to peers |
 //! | `log_headers` | headers that describe the sender's log, to detect diverged histories |
 //! | `release_gate`, `held_followers` | keep entries from followers whose release cannot read them |
+//! | `stated_versions` | the earlier releases among the connected followers |
 //! | `resolver` | resolves the host names of peers |
 //! | `deadlines` | timeouts for calls to peers |
 //! | `flow` | delays the announcement of a commit until the next entries are sent |
@@ -28,3 +29,4 @@ pub(crate) mod network;
 pub(crate) mod release_gate;
 pub(crate) mod resolver;
 pub(crate) mod service;
+pub(crate) mod stated_versions;

@@ -39,6 +39,7 @@ use super::{
     deadlines::{MessageSize, PeerTimeouts},
     held_followers::HeldFollowers,
     resolver::{self, CachingResolver},
+    stated_versions::StatedVersions,
 };
 use crate::{
     consensus::raft::{
@@ -217,6 +218,7 @@ pub struct Network {
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     log_extent: Arc<watch::Sender<LogExtent>>,
     held_followers: HeldFollowers,
+    stated_versions: StatedVersions,
 }
 
 /// The members as last seen by this node. openraft keeps using an existing connection when a
@@ -274,6 +276,7 @@ impl Network {
             round_trips: Arc::default(),
             log_extent: Arc::default(),
             held_followers: HeldFollowers::default(),
+            stated_versions: StatedVersions::default(),
         }
     }
 
@@ -308,6 +311,11 @@ impl Network {
     /// The followers that get no entries, because their release cannot read them.
     pub(crate) fn held_followers(&self) -> &HeldFollowers {
         &self.held_followers
+    }
+
+    /// The versions of the protocol that the followers of this node have stated.
+    pub(crate) fn stated_versions(&self) -> &StatedVersions {
+        &self.stated_versions
     }
 
     /// The snapshots being sent to other nodes.

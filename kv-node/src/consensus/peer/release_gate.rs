@@ -19,6 +19,7 @@ use tonic::metadata::MetadataMap;
 use super::{
     held_followers::HeldFollower,
     network::{Client, Network},
+    stated_versions::Statement,
 };
 use crate::format::{
     protocol::{PROTOCOL, UNSTATED_PROTOCOL},
@@ -46,6 +47,8 @@ pub(crate) struct ReleaseGate {
     /// The follower has applied at least the entries up to this index.
     applied_index: u64,
     next_refresh: Instant,
+    /// Lowers the cluster's version while the stream is open.
+    _statement: Option<Statement>,
 }
 
 impl ReleaseGate {
@@ -60,11 +63,13 @@ impl ReleaseGate {
         let stated = header.and_then(|protocol| protocol.to_str().ok()?.parse().ok());
         test_only_bug!("rollback-unnoticed" => let stated = Some(PROTOCOL));
 
+        let protocol = stated.unwrap_or(UNSTATED_PROTOCOL);
         ReleaseGate {
+            _statement: network.stated_versions().record(protocol),
             network,
             client,
             follower,
-            protocol: stated.unwrap_or(UNSTATED_PROTOCOL),
+            protocol,
             applied_index: 0,
             next_refresh: Instant::now(),
         }

@@ -151,6 +151,7 @@ impl Running {
             &raft,
             client.clone(),
             space.clone(),
+            network.stated_versions().clone(),
         );
         let lease_keeper = LeaseKeeper::new(
             store.clone(),
