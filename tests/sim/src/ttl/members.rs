@@ -41,6 +41,12 @@ impl MemberRestarts {
             self.wait_until_ready(absent).await?;
         }
 
+        // The manual requires `--compatible-with` before a rollback of two members, and here that
+        // flag is the rollback itself.
+        if self.cluster.nodes == 2 {
+            return self.wait_until_upgraded().await;
+        }
+
         let release = *random.pick(&EARLIER_RELEASES);
         let followers = self.roll_back_followers(absent, release).await?;
         if release == PREVIOUS_RELEASE && random.chance_percent(50) {

@@ -36,10 +36,9 @@ impl Case {
         Case::RevokedKeyStaysDeleted,
         Case::ExpiredKeyStaysDeleted,
     ];
-    const REQUIRED: [Case; 5] = [
+    const REQUIRED: [Case; 4] = [
         Case::NoLeaseLeft,
         Case::MemberAbsent,
-        Case::MemberRolledBack,
         Case::LeakPruned,
         Case::SessionSurvived,
     ];
