@@ -86,7 +86,15 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     assert_ne!(test_node.node.identity().cluster_id, old_cluster_id);
     assert_eq!(test_node.get("early").await.unwrap(), "1");
     assert_eq!(test_node.get("k99").await.unwrap(), "v");
-    assert_eq!(test_node.node.store().revision(), revision);
+
+    // The lost members may have issued later revisions. The node skips them before it serves, but
+    // the calls of this test do not wait for that.
+    let store = test_node.node.store().clone();
+    wait_until("the node accepts writes", move || {
+        store.with_state(|state| state.source().is_none())
+    })
+    .await;
+    assert!(test_node.node.store().revision() > revision + 1_000_000_000);
     test_node.put("after", "2").await;
     test_node.stop().await;
 

@@ -164,6 +164,8 @@ async fn archives_and_standbys_carry_a_skip_that_no_write_has_followed() {
     east.start(&format!("--archive={url}")).await;
     let kept = east.write_keys("key/kept", 1).await;
     let kept_keys = east.keys_at(kept).await;
+    // The archive cannot restore anything before its first backup.
+    east.wait_until_archived(kept).await;
     let lost = east.write_keys("key/lost", 2).await;
     east.wait_until_archived(lost).await;
 
