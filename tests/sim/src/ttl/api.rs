@@ -112,6 +112,12 @@ impl Api {
         Ok(revision_of(response.await?.header))
     }
 
+    /// A random node that has just answered a read, and so has not been removed.
+    pub(super) async fn find_serving_node(&mut self) -> Result<Host, Failed> {
+        self.get("t").await?;
+        Ok(self.node)
+    }
+
     /// A linearizable read.
     pub(super) async fn get(&mut self, key: &str) -> Result<Option<KeyValue>, Failed> {
         let (serializable, latest_revision) = (false, 0);

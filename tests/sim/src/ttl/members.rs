@@ -95,6 +95,7 @@ impl MemberRestarts {
         for &host in &followers {
             self.restart(host, &format!("--compatible-with {release}"))
                 .await?;
+            self.wait_until_rollback_is_complete(host).await?;
             self.observations.add(Case::MemberRolledBack, 1);
         }
 
@@ -102,6 +103,20 @@ impl MemberRestarts {
         self.wait_for_more(Case::RoundCompleted, ROLLED_BACK_ROUNDS, &situation)
             .await?;
         Ok(followers)
+    }
+
+    /// A member can catch up before the cluster has lowered its version, and then be held at a new
+    /// entry that it cannot read. Stopping the next member at that time would cost the quorum.
+    async fn wait_until_rollback_is_complete(&self, host: Host) -> Result<(), String> {
+        self.wait_for("the leader does not notice a rollback", async || {
+            let leader = self.injector.leader().await;
+            leader.is_some_and(|(_, node)| !node.members_are_upgraded())
+        })
+        .await?;
+
+        let situation = format!("after the rollback of node {host}");
+        self.wait_for_more(Case::TtlWrite, 1, &situation).await?;
+        self.wait_until_ready(host).await
     }
 
     async fn restart(&self, host: Host, flags: &str) -> Result<(), String> {

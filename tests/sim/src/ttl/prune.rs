@@ -119,7 +119,7 @@ async fn printed_command(api: &mut Api) -> Result<Option<String>, Failed> {
 
 /// Runs `lease prune` at a random node, and returns the number of revoked leases.
 async fn run_prune(api: &mut Api, flags: &[&str]) -> Result<u64, Failed> {
-    let node = api.client.random_node();
+    let node = api.find_serving_node().await?;
     let client = Client::new(Config::new([Net::client_url(node)])).expect("the URL is valid");
     let process = Process {
         host: FIRST_CLIENT_HOST + api.client.number as usize,
