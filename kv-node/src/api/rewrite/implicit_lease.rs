@@ -80,26 +80,49 @@ impl<'a> LeaseHistory<'a> {
     pub(super) fn lease_to_restore(
         &mut self,
         key: &[u8],
-        put: LeasedPut,
+        mut put: LeasedPut,
     ) -> Result<Option<RestoredLease>, RewriteError> {
+        loop {
+            let (lease, last_put) = self.choose_lease(key, put)?;
+            let Some(ended) = lease.filter(|lease| lease.needs_grant) else {
+                return Ok(lease);
+            };
+
+            // An earlier rewrite may have granted the lease again. What became of it then counts.
+            match self.find_put(key, ended.id)? {
+                Some(restored) if restored.at > last_put.at => put = restored,
+                _ => return Ok(lease),
+            }
+        }
+    }
+
+    /// Like [`LeaseHistory::lease_to_restore`], without looking beyond the key's next deletion.
+    /// Also returns the last put with an implicit lease before that.
+    fn choose_lease(
+        &mut self,
+        key: &[u8],
+        put: LeasedPut,
+    ) -> Result<(Option<RestoredLease>, LeasedPut), RewriteError> {
         let later_puts = self.puts_until_deletion(key, put.at);
         let first = self.last_put_with_same_lease(put, &later_puts)?;
         let last = self.last_put_with_implicit_lease(key, &later_puts)?;
+        let last = last.unwrap_or(first);
 
         let first_fate = self.fate(key, first)?;
-        let last_fate = self.fate(key, last.unwrap_or(first))?;
+        let last_fate = self.fate(key, last)?;
         if matches!(last_fate, Fate::Revoked) {
-            return Ok(None);
+            return Ok((None, last));
         }
 
         // The value gets its own TTL back if possible. Of the leases with that TTL, the newest one
         // lasts longest, and may have a client that renews it.
         let newest_first = [self.current(key), last_fate.running(), first_fate.running()];
         let wanted = first_fate.running().or(last_fate.running());
-        Ok(wanted.and_then(|wanted| {
+        let lease = wanted.and_then(|wanted| {
             let mut leases = newest_first.into_iter().flatten();
             leases.find(|lease| lease.ttl_s == wanted.ttl_s)
-        }))
+        });
+        Ok((lease, last))
     }
 
     /// The implicit lease to which the key is attached now, if any.

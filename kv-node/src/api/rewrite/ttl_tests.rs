@@ -278,6 +278,24 @@ fn a_key_does_not_return_after_an_expiry_or_a_revocation() {
 }
 
 #[test]
+fn a_key_does_not_return_again_after_its_restored_lease_was_revoked() {
+    for is_refreshed in [false, true] {
+        let mut fixture = Fixture::new();
+        let mut lease = fixture.put_with_ttl("k", "v", DAY);
+        let before = fixture.revision();
+        fixture.delete_all();
+        fixture.undo(fixture.revision());
+        if is_refreshed {
+            lease = fixture.put_with_ttl("k", "v", DAY);
+        }
+        fixture.revoke(lease);
+
+        fixture.revert(before);
+        assert_eq!(fixture.keys(), "", "{is_refreshed}");
+    }
+}
+
+#[test]
 fn revert_keeps_a_session_that_is_refreshed_before_and_during_it() {
     for is_held_back in [false, true] {
         let mut fixture = Fixture::new();
