@@ -5,8 +5,7 @@
 //! data, and the node deletes it as soon as it belongs to a cluster.
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
+    fs, io,
     ops::RangeInclusive,
     path::{Path, PathBuf},
 };
@@ -15,7 +14,7 @@ const FILE_NAME: &str = "bootstrap-expect";
 /// The same as for `--bootstrap-expect`.
 const FOUNDER_COUNTS: RangeInclusive<usize> = 1..=7;
 /// Enough for a number with white space around it.
-const BYTES_MAX: u64 = 64;
+const BYTES_MAX: usize = 64;
 
 /// The file in a data directory, whether or not it exists.
 pub(crate) struct BootstrapFile(PathBuf);
@@ -31,17 +30,13 @@ impl BootstrapFile {
 
     /// The number of initial members; `None` if there is no file.
     pub(crate) fn read(&self) -> io::Result<Option<usize>> {
-        let file = match File::open(&self.0) {
+        let text = match kv_input::read_text(&self.0, BYTES_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             result => result?,
         };
-        let mut text = String::new();
-        file.take(BYTES_MAX + 1).read_to_string(&mut text)?;
 
-        match text.trim().parse() {
-            Ok(count) if FOUNDER_COUNTS.contains(&count) && text.len() as u64 <= BYTES_MAX => {
-                Ok(Some(count))
-            }
+        match kv_input::clean(&text).parse() {
+            Ok(count) if FOUNDER_COUNTS.contains(&count) => Ok(Some(count)),
             _ => Err(io::Error::other("it must contain a number from 1 to 7")),
         }
     }
@@ -71,8 +66,11 @@ mod tests {
             assert!(file.read().is_err(), "{text:?}");
         }
 
-        fs::write(file.path(), "3\r\n").unwrap();
-        assert_eq!(file.read().unwrap(), Some(3));
+        // Windows PowerShell writes UTF-16.
+        for saved in [&b"3\r\n"[..], b"\xef\xbb\xbf3", b"\xff\xfe3\0\r\0\n\0"] {
+            fs::write(file.path(), saved).unwrap();
+            assert_eq!(file.read().unwrap(), Some(3));
+        }
         file.remove();
         assert_eq!(file.read().unwrap(), None);
     }
