@@ -108,7 +108,7 @@ fn check_releases(input: &DiagnosisInput<'_>) -> Option<Finding> {
                 "The members run different releases: {}",
                 list(&Vec::from_iter(versions))
             ),
-            "Finish the upgrade: some features wait for the oldest member.",
+            "Finish the upgrade or the rollback: some features wait for the oldest member.",
         )
     })
 }
