@@ -513,7 +513,7 @@ SECTIONS = [
     Section(
         "runbooks",
         "each runbook of the manual",
-        budget_minutes=12,
+        budget_minutes=8,
         unit="runbooks",
         steps=_runbook_steps,
     ),
