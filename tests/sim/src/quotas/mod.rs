@@ -46,6 +46,11 @@ impl Plan {
         self.load.pause_ms_max = 100;
         self.load.compaction_ms_max = 3000;
 
+        // Raft does not survive a rolled-back disk together with other faults. The crashes would
+        // also erase the acknowledgements by which the other members recognize it.
+        self.faults
+            .retain(|scheduled| !matches!(scheduled.fault, Fault::RollBack { .. }));
+
         // The crashes may hit the leader, even if the plan's own faults spare it.
         self.keeps_leader = false;
         let mut random = Random::for_purpose(self.seed, "quotas");
