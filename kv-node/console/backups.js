@@ -10,7 +10,7 @@ const BYTES_MAX = 1 << 30;
 
 /** Starts the first of three nodes with a restored backup. */
 const START = "quorate node --name n1 --data-dir DIR --listen-client-urls http://A:2379 --advertise-client-urls http://A:2379 --listen-peer-urls http://A:2380 --initial-advertise-peer-urls http://A:2380 --initial-cluster n1=http://A:2380,n2=http://B:2380,n3=http://C:2380";
-const WHY_BUMP = "Skipping revisions makes watchers read everything again, so that they miss no changes. It also discards the history of the keys. The number is higher than any revision that this cluster has reached.";
+const WHY_SKIP = "The new cluster continues at a revision that was never used, so watchers miss no changes and fencing tokens keep rising. Writes since the backup are lost. The history in the backup is kept.";
 const WITH_TLS = "If the cluster uses TLS, add its TLS flags and use https:// URLs. Otherwise the ports are unprotected, and users cannot log in with certificates.";
 const OTHER_SETTINGS = "A backup contains no settings. Add those of the old nodes, such as --archive and --backup-dir, but not --join.";
 
@@ -26,7 +26,7 @@ export function open(root, app) {
     archive.element,
     standby.element,
     h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
-    h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), restoreCommand, h("p", {}, WHY_BUMP), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS), h("p", {}, OTHER_SETTINGS)),
+    h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), restoreCommand, h("p", {}, WHY_SKIP), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS), h("p", {}, OTHER_SETTINGS)),
   );
 
   async function save() {

@@ -2,12 +2,19 @@
 //! cluster with a long history.
 
 use quorate_browser::{ENTER, TAB};
-use quorate_harness::{eventually, put};
+use quorate_harness::{Execute, Launcher, client_command, eventually, put, quorate};
 use serde_json::json;
 
-use super::{ARROW_UP, ConsoleFixture, FOCUSED_LABEL_SCRIPT, click, write_keys_in_folders};
+use super::{
+    ARROW_UP, ConsoleFixture, FOCUSED_LABEL_SCRIPT, click, save_screenshot, write_keys_in_folders,
+};
 
 const END_KEY: &str = "\u{e010}";
+
+/// Returns the command with which the page restores a backup file.
+const PRINTED_RESTORE_SCRIPT: &str = "
+    const commands = [...document.querySelectorAll('code')].map((code) => code.textContent);
+    return commands.find((command) => command.includes('restore backup.db'));";
 
 /// The browser's clock is a day ahead, and gains another hour whenever it is read.
 const FAKE_WRONG_CLOCK: &str = "
@@ -128,7 +135,45 @@ async fn suggested_restores_skip_revisions() {
         let path = format!("//code[. = \"{command}\"]");
         browser.wait_for_element(&path).await;
     }
+    save_screenshot(browser, "backups").await;
+
+    let printed = browser.run(PRINTED_RESTORE_SCRIPT).await;
     console.stop().await;
+    check_repeated_restore(printed.as_str().unwrap()).await;
+}
+
+/// Restores one backup twice with a printed command. Each cluster must continue above the revisions
+/// of the one before, and be able to undo a deletion in the backup.
+async fn check_repeated_restore(printed: &str) {
+    let mut cluster = Launcher::new(1).start().await;
+    let (dir, endpoints) = (cluster.dir().to_owned(), cluster.endpoints());
+    let run = |line: &str| {
+        let mut command = client_command(&endpoints, line);
+        command.current_dir(&dir).run().assert_success();
+    };
+
+    let deletion = put(&cluster.client(), "deleted", "v").await.unwrap() + 1;
+    run("del deleted");
+    run("snapshot save backup.db");
+    let mut last_revision = put(&cluster.client(), "lost", "v").await.unwrap();
+
+    let data_dir = cluster.members[0].data_dir.display().to_string();
+    let words = printed.split(' ').skip(1);
+    let arguments: Vec<_> = words.map(|word| word.replace("DIR", &data_dir)).collect();
+    for _ in 0..2 {
+        cluster.kill_all();
+        cluster.wipe(0);
+        let mut restore = quorate();
+        restore.args(&arguments).current_dir(&dir);
+        restore.run().assert_success();
+        cluster.start_all();
+        cluster.ready().await;
+
+        let first_revision = put(&cluster.client(), "lost", "v").await.unwrap();
+        assert!(first_revision > last_revision);
+        run(&format!("undo {deletion} --yes"));
+        last_revision = put(&cluster.client(), "lost", "v").await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
