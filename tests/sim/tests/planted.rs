@@ -143,7 +143,7 @@ mod every_run {
 detection_tests! {
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
     truncate_forgotten 117 "the log is damaged";
-    purge_beyond_durable 199 "does not respond";
+    purge_beyond_durable 115 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
     unanswered_append_counts 0 "does not respond";
