@@ -271,7 +271,10 @@ fn start_pool(
         port.security = Security::Either(tls);
     }
 
-    let pool = Arc::new(Pool::for_listener(kind, port.clients.clone()));
+    let requests_per_client = background_tasks.settings.requests_per_client;
+    let pool = Pool::for_listener(kind, port.clients.clone())
+        .with_requests_per_client(requests_per_client.filter(|_| kind == Kind::Web));
+    let pool = Arc::new(pool);
     // The default pool gets the requests that match no other route.
     let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
     let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
@@ -293,6 +296,7 @@ fn start_pool(
         is_secure,
     )
     .with_cache(background_tasks.settings.has_cache)
+    .with_write_limit(background_tasks.settings.writes_per_minute)
     .with_service_health(health)
     .with_trusted_proxies(background_tasks.settings.trusted_proxies.clone());
     (ProxyListener::start(port, listener, proxy, pool), monitored)

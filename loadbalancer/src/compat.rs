@@ -20,6 +20,7 @@ use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
 use crate::flags::AllFlags;
 use crate::health::Thresholds;
 use crate::login::Login;
+use crate::public::{ExplicitAddresses, PublicFlags};
 use crate::resolve::Resolve;
 use crate::tls::ClientRestrictions;
 use crate::upstream::Limits;
@@ -85,6 +86,8 @@ impl Settings {
             login: config.login,
             trusted_proxies: options.trusted_proxies.clone(),
             has_cache: !options.no_cache,
+            writes_per_minute: None,
+            requests_per_client: None,
         }
     }
 }
@@ -144,11 +147,13 @@ impl Flags {
     fn into_all_flags(self) -> AllFlags {
         let Flags { args, options } = self;
         AllFlags {
+            explicit_addresses: ExplicitAddresses::default(),
             args,
             options,
             console_port: None,
             site_port: None,
             client_restrictions: ClientRestrictions::default(),
+            public: PublicFlags::default(),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! they cannot grow.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,4 +114,9 @@ pub struct Settings {
     pub trusted_proxies: Vec<AddressRange>,
     /// Whether the web listener caches responses that allow it.
     pub has_cache: bool,
+    /// How often each client can write on the web listener. `None`: without a limit.
+    pub writes_per_minute: Option<NonZeroU32>,
+    /// Maximum number of requests that one client can have in flight to the web apps. `None`: only
+    /// the listener's limit applies.
+    pub requests_per_client: Option<usize>,
 }

@@ -27,6 +27,11 @@ pub(crate) enum Advice {
     FollowLink,
     /// The request was a form that is safe to send again.
     Resend(SavedForm),
+    /// The request was not executed, and can be sent again after a while.
+    Wait {
+        seconds: u64,
+        form: Option<SavedForm>,
+    },
 }
 
 /// Renders the page. `reason` is inserted without escaping, so it must be trusted text.
@@ -34,6 +39,7 @@ pub(crate) fn render(status: StatusCode, reason: &'static str, advice: &Advice) 
     let title = match status {
         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => "No response",
         StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
+        StatusCode::TOO_MANY_REQUESTS => "Please wait",
         StatusCode::NOT_FOUND => "Not found",
         StatusCode::BAD_REQUEST => "Invalid request",
         _ => "Not supported",
@@ -42,12 +48,14 @@ pub(crate) fn render(status: StatusCode, reason: &'static str, advice: &Advice) 
     let advice = match advice {
         Advice::CheckAddress => "<p>Check the address.</p>",
         Advice::CheckOutcome => {
-            "<p>Check <a href=\"/\" target=\"_blank\">on the site</a> whether it took effect. \
+            // The page has no link, because a proxy may serve the site below any path.
+            "<p>Check on the site, in another tab, whether it took effect. \
              If not, reload this page to try again.</p>"
         }
         Advice::Reload => "<p>It is safe to try again: reload this page.</p>",
         Advice::FollowLink => "<p><a href=\"\">Try again</a></p>",
         Advice::Resend(form) => &render_form(form),
+        Advice::Wait { seconds, form } => &render_wait(*seconds, form.as_ref()),
     };
 
     let code = status.as_u16();
@@ -56,6 +64,14 @@ pub(crate) fn render(status: StatusCode, reason: &'static str, advice: &Advice) 
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style></head>\n\
          <body><h1>{title}</h1><p>{code}: {reason}.</p>{advice}</body></html>\n"
     )
+}
+
+fn render_wait(seconds: u64, form: Option<&SavedForm>) -> String {
+    let time = kv_process::words::count(usize::try_from(seconds).unwrap_or(usize::MAX), "second");
+    match form {
+        Some(form) => format!("<p>Wait {time}.</p>{}", render_form(form)),
+        None => format!("<p>Wait {time}, and then reload this page.</p>"),
+    }
 }
 
 fn render_form(form: &SavedForm) -> String {

@@ -4,6 +4,8 @@
 //! The texts say whether the request may have been executed, because a client must know that before
 //! it retries.
 
+use std::time::Duration;
+
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, RETRY_AFTER,
 };
@@ -16,6 +18,7 @@ use crate::body::ProxyBody;
 use crate::error_page::{self, Advice};
 use crate::grpc_status::{UNKNOWN_OUTCOME_MESSAGE, add_error_code, add_status};
 use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
+use crate::resend::SavedForm;
 
 /// Why no backend answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +34,8 @@ pub(crate) enum ProxyError {
     Timeout,
     /// All backends have reached their limit of requests: not executed.
     Full,
+    /// The client has reached its limit of writes: not executed.
+    RateLimited,
     /// No service has the request's path: not executed.
     NoRoute,
     /// The folder of static files (`--web-files`) has no such file: not executed.
@@ -99,6 +104,7 @@ impl ProxyError {
             ProxyError::Broken => "connection_lost",
             ProxyError::Timeout => "timed_out",
             ProxyError::Full => "too_many_requests",
+            ProxyError::RateLimited => "rate_limited",
             ProxyError::NoRoute | ProxyError::NoFile => "not_found",
             ProxyError::FileMethodNotAllowed | ProxyError::Connect => "method_not_allowed",
             ProxyError::BadTarget | ProxyError::AmbiguousPath | ProxyError::BadBody => {
@@ -171,6 +177,12 @@ impl ProxyError {
                 Code::ResourceExhausted,
                 "not_executed",
                 messages::TOO_MANY_REQUESTS,
+            ),
+            (ProxyError::RateLimited, _) => row(
+                Http::TOO_MANY_REQUESTS,
+                Code::ResourceExhausted,
+                "not_executed",
+                "too many submissions have come from your network address",
             ),
             (ProxyError::NoRoute, _) => row(
                 Http::NOT_FOUND,
@@ -290,6 +302,24 @@ pub(crate) fn error_page_response(
         CONTENT_SECURITY_POLICY,
         HeaderValue::from_static(error_page::SECURITY_POLICY),
     );
+    response
+}
+
+/// The response to a client that may write again after `wait`. A browser's page keeps `form`.
+#[must_use]
+pub(crate) fn rate_limited_response(
+    wait: Duration,
+    format: ErrorFormat,
+    form: Option<SavedForm>,
+) -> Response<ProxyBody> {
+    let error = ProxyError::RateLimited;
+    let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
+
+    let mut response = match format {
+        ErrorFormat::Html => error_page_response(error, Kind::Web, &Advice::Wait { seconds, form }),
+        ErrorFormat::Grpc | ErrorFormat::Json => error_response(error, Kind::Web, format),
+    };
+    response.headers_mut().insert(RETRY_AFTER, seconds.into());
     response
 }
 

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use clap::ArgGroup;
+use clap::builder::Resettable;
 use futures::future::BoxFuture;
 use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Credentials};
@@ -16,13 +18,21 @@ use crate::check::CheckTiming;
 use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
 use crate::health::Thresholds;
 use crate::login::Login;
+use crate::public::{ExplicitAddresses, PublicFlags};
 use crate::resolve::SystemResolver;
 use crate::tls::ClientRestrictions;
 use crate::upstream::Limits;
 
+/// The group of the flags that give the web listener a certificate.
+const SITE_CERTIFICATE: &str = "site_certificate";
+
 /// All flags of the balancer. A new one is a field here, beside the released ones.
 #[derive(Debug, Clone, clap::Args)]
+#[command(group = ArgGroup::new(SITE_CERTIFICATE).args(["cert_file", "site_cert_file"]).multiple(true))]
+#[command(mut_arg("redirect_http", |flag| flag.requires(Resettable::Reset).requires(SITE_CERTIFICATE)))]
 pub struct AllFlags {
+    #[command(flatten)]
+    pub(crate) explicit_addresses: ExplicitAddresses,
     #[command(flatten)]
     pub(crate) args: Args,
     #[command(flatten)]
@@ -35,6 +45,8 @@ pub struct AllFlags {
     pub(crate) site_port: Option<u16>,
     #[command(flatten)]
     pub(crate) client_restrictions: ClientRestrictions,
+    #[command(flatten)]
+    pub(crate) public: PublicFlags,
 }
 
 impl AllFlags {
@@ -62,12 +74,16 @@ impl AllFlags {
     /// Reads the certificates and the password, and opens the access log.
     pub(crate) fn into_settings(self) -> Result<Settings, StartError> {
         let AllFlags {
-            args,
+            explicit_addresses,
+            mut args,
             options,
             console_port,
             site_port,
             client_restrictions,
+            public,
         } = self;
+        public.restrict_private_listeners(&mut args, explicit_addresses);
+
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
         let [node_listener_tls, web_listener_tls] =
             args.tls.load_for_listeners(client_restrictions)?;
@@ -100,7 +116,7 @@ impl AllFlags {
             seeds: args.web_seed,
             service: args.web_service,
             has_routes: args.web_routes,
-            tls: web_listener_tls,
+            tls: public.load_site_tls()?.or(web_listener_tls),
             files: args.web_files,
         };
 
@@ -149,6 +165,8 @@ impl AllFlags {
             store,
             trusted_proxies: options.trusted_proxies,
             has_cache: !options.no_cache,
+            writes_per_minute: public.writes_per_minute(),
+            requests_per_client: public.requests_per_client(),
         })
     }
 }
@@ -247,6 +265,47 @@ mod tests {
             (web.seeds.len(), web.service.as_deref()),
             (0, Some("webapp"))
         );
+    }
+
+    #[test]
+    fn a_public_site_keeps_the_other_listeners_private_unless_they_are_chosen() {
+        for (line, expected) in [
+            ("", "0.0.0.0:8080 0.0.0.0:2379 0.0.0.0:8404 None"),
+            (
+                "--public",
+                "0.0.0.0:8080 127.0.0.1:2379 127.0.0.1:8404 Some(30)",
+            ),
+            (
+                "--public --listen-client 0.0.0.0:2379 --max-writes-per-minute 0",
+                "0.0.0.0:8080 0.0.0.0:2379 127.0.0.1:8404 None",
+            ),
+            (
+                "--listen-stats 10.0.0.1:1 --max-writes-per-minute 5 --public",
+                "0.0.0.0:8080 127.0.0.1:2379 10.0.0.1:1 Some(5)",
+            ),
+        ] {
+            let line = format!("--seed a --web-seed w {line}");
+            let args: Vec<&str> = line.split_whitespace().collect();
+            let settings = parse(&args).unwrap().into_settings().unwrap();
+
+            let (web, nodes) = (settings.web.unwrap(), settings.nodes.unwrap());
+            let observed = format!(
+                "{} {} {} {:?}",
+                web.listen, nodes.listen, settings.stats, settings.writes_per_minute
+            );
+            assert_eq!(observed, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_redirect_needs_either_certificate() {
+        let redirect = ["--seed", "a", "--redirect-http", "127.0.0.1:80"];
+        let error = parse(&redirect).unwrap_err();
+        assert!(error.contains("--cert-file"), "{error}");
+
+        for flag in ["--cert-file", "--site-cert-file"] {
+            parse(&[&redirect[..], &[flag, "site.pem"]].concat()).unwrap();
+        }
     }
 
     #[test]

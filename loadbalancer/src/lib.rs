@@ -46,6 +46,7 @@ mod members;
 mod pool;
 mod protocol;
 mod proxy;
+mod public;
 mod redirect;
 mod replay;
 mod request_path;

@@ -74,7 +74,7 @@ impl PoolCounters {
         let counter = match error {
             ProxyError::Broken | ProxyError::Timeout if is_read_only => &self.undelivered,
             ProxyError::Broken | ProxyError::Timeout => &self.broken,
-            ProxyError::Full => &self.rejected,
+            ProxyError::Full | ProxyError::RateLimited => &self.rejected,
             _ => &self.undelivered,
         };
         counter.fetch_add(1, Relaxed);
@@ -101,6 +101,8 @@ pub(crate) struct Pool {
     in_flight_max: usize,
     /// How the clients share that limit.
     shares: ClientShares,
+    /// Maximum number of requests in flight for one client of a listener.
+    requests_per_client: Option<usize>,
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
@@ -112,6 +114,13 @@ impl Pool {
     #[must_use]
     pub(crate) fn for_listener(kind: Kind, clients: Clients) -> Self {
         Pool::new(kind, Some(clients), usize::MAX)
+    }
+
+    /// Limits the requests that one client of the listener can have in flight.
+    #[must_use]
+    pub(crate) fn with_requests_per_client(mut self, limit: Option<usize>) -> Self {
+        self.requests_per_client = limit;
+        self
     }
 
     /// An empty pool for a service with a path, which shares its listener with others.
@@ -131,6 +140,7 @@ impl Pool {
             failing_paths: FailingPaths::default(),
             in_flight_max,
             shares: ClientShares::default(),
+            requests_per_client: None,
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
             round_robin: RoundRobin::default(),
@@ -236,17 +246,18 @@ impl Pool {
             .sum()
     }
 
-    /// Counts a request against its client's share of the limit. `None` for the pool of a listener,
-    /// because the listener limits its clients itself.
+    /// Counts a request against its client's share of the limit. `None` for the pool of a listener
+    /// without a limit per client, because the listener limits its clients itself.
     ///
     /// # Errors
     /// [`ProxyError::Full`] if the client has used up its share.
     pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<ShareGuard>, ProxyError> {
-        if self.clients.is_some() {
-            return Ok(None);
-        }
+        let free = match (&self.clients, self.requests_per_client) {
+            (Some(_), None) => return Ok(None),
+            (Some(_), Some(limit)) => limit,
+            (None, _) => self.in_flight_max.saturating_sub(self.in_flight()),
+        };
 
-        let free = self.in_flight_max.saturating_sub(self.in_flight());
         self.shares
             .try_acquire(client, free)
             .map(Some)

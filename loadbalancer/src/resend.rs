@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -17,9 +18,9 @@ use percent_encoding::percent_decode_str;
 
 use crate::replay::ReplayBuffer;
 
-/// The largest form that an error page can send again.
+/// The largest body that the balancer reads itself, such as a form for an error page.
 const FORM_BYTES_MAX: usize = 16 << 10;
-/// How long an error page waits for the rest of a form.
+/// How long the balancer waits for the rest of such a body.
 const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the request is declared safe to send twice.
@@ -49,6 +50,22 @@ pub(crate) fn add_marker(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
+/// The parameters of the query that stay the same in all attempts. `None` if the request is not
+/// declared safe to send twice.
+pub(crate) fn parameters_without_marker(uri: &Uri) -> Option<impl Iterator<Item = &str>> {
+    let name = marker_name(uri)?;
+    let parameters = uri.query()?.split('&');
+    Some(parameters.filter(move |parameter| parameter.strip_suffix("=1") != Some(name)))
+}
+
+/// Reads a whole body, which can still be forwarded afterwards. `None` if it is too large or too
+/// slow.
+pub(crate) async fn read_small_body(body: &ReplayBuffer) -> Option<Bytes> {
+    let reading = Limited::new(body.next_attempt()?, FORM_BYTES_MAX).collect();
+    let collected = tokio::time::timeout(FORM_TIMEOUT, reading).await.ok()?;
+    Some(collected.ok()?.to_bytes())
+}
+
 /// A form that no backend has answered, and that the user can send again from the error page.
 #[derive(Debug)]
 pub(crate) struct SavedForm {
@@ -64,26 +81,33 @@ impl SavedForm {
         body: &ReplayBuffer,
         may_be_executed: bool,
     ) -> Option<SavedForm> {
+        if !is_declared_safe(&request.uri) {
+            return None;
+        }
+
+        let mut form = SavedForm::read_unsent(request, body).await?;
+        if let Some(marked) = add_marker(&request.uri).filter(|_| may_be_executed) {
+            marked.query()?.clone_into(&mut form.query);
+        }
+        Some(form)
+    }
+
+    /// Reads the form of a request that no backend has received, which is always safe to send
+    /// again.
+    pub(crate) async fn read_unsent(request: &Parts, body: &ReplayBuffer) -> Option<SavedForm> {
         let content_type = request.headers.get(CONTENT_TYPE)?.as_bytes();
         let is_form = request.method == Method::POST
             && content_type.starts_with(b"application/x-www-form-urlencoded");
         // A form from another site is not saved: if the error page sent it again, it would appear
         // to come from this site.
         let is_cross_site = kv_proto::origin::is_another(&request.uri, &request.headers);
-        if !is_form || is_cross_site || !is_declared_safe(&request.uri) {
+        if !is_form || is_cross_site {
             return None;
         }
 
-        let read_body = Limited::new(body.next_attempt()?, FORM_BYTES_MAX).collect();
-        let bytes = tokio::time::timeout(FORM_TIMEOUT, read_body)
-            .await
-            .ok()?
-            .ok()?
-            .to_bytes();
-
-        let marked = add_marker(&request.uri).filter(|_| may_be_executed);
+        let bytes = read_small_body(body).await?;
         Some(SavedForm {
-            query: marked.as_ref().unwrap_or(&request.uri).query()?.to_owned(),
+            query: request.uri.query().unwrap_or_default().to_owned(),
             fields: parse_fields(str::from_utf8(&bytes).ok()?)?,
         })
     }

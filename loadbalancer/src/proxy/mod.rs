@@ -8,9 +8,10 @@
 mod startup;
 mod target;
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response};
@@ -27,10 +28,12 @@ use crate::client_info::{AddressRange, ClientInfo};
 use crate::error_page::Advice;
 use crate::error_response::{
     ErrorFormat, ProxyError, error_page_response, error_response, event_source_error_response,
+    rate_limited_response,
 };
 use crate::forward::{self, ClientRequest, deliver};
 use crate::headers;
 use crate::pool::Pool;
+use crate::public::WriteLimit;
 use crate::redirect::{redirect_to_https, redirect_to_https_host};
 use crate::replay::ReplayBuffer;
 use crate::request_trace::RequestTrace;
@@ -50,6 +53,8 @@ pub(crate) struct Proxy {
     access_log: Option<Arc<AccessLog>>,
     /// Only for web apps and services.
     cache: Option<Cache>,
+    /// Only for web apps and services.
+    write_limit: Option<WriteLimit>,
     /// Trusted proxies in front of the balancer.
     trusted_proxies: Vec<AddressRange>,
     /// Whether clients that use plain HTTP are redirected to HTTPS.
@@ -79,6 +84,7 @@ impl Proxy {
             routes,
             access_log: access_log.filter(|_| kind == Kind::Web),
             cache: None,
+            write_limit: None,
             trusted_proxies: Vec::new(),
             requires_https,
             cdn_loop_id: id.expect("visible characters"),
@@ -93,6 +99,16 @@ impl Proxy {
     pub(crate) fn with_cache(self, is_enabled: bool) -> Self {
         let cache = (is_enabled && self.kind == Kind::Web).then(Cache::default);
         Proxy { cache, ..self }
+    }
+
+    /// Limits the writes of each client. Clients of nodes are never limited in this way.
+    #[must_use]
+    pub(crate) fn with_write_limit(self, writes_per_minute: Option<NonZeroU32>) -> Self {
+        let writes_per_minute = writes_per_minute.filter(|_| self.kind == Kind::Web);
+        Proxy {
+            write_limit: writes_per_minute.map(WriteLimit::new),
+            ..self
+        }
     }
 
     /// Answers the console's question about the health of services, if this is the listener of the
@@ -295,13 +311,21 @@ impl Proxy {
         client: &ClientInfo,
     ) -> Response<RecordingBody<ProxyBody>> {
         let started = Instant::now();
+        let has_body = !body.is_end_stream();
+        let body = ReplayBuffer::new(body, parts.version);
+        if let Some(limit) = &self.write_limit
+            && let Err(wait) = limit.admit(client.ip, parts, &body).await
+        {
+            let rejection = Box::pin(reject_write(pool, wait, parts, &body, format));
+            return rejection.await.map(RecordingBody::passthrough);
+        }
+
         let lookup = CacheLookup {
             pool_id: pool.id,
             request: parts,
             client_info: client,
         };
         let cache = self.cache.as_ref().filter(|_| format != ErrorFormat::Grpc);
-        let has_body = !body.is_end_stream();
         // The slot serves or stores a page, or invalidates it after a write. It is `None` if the
         // request does not concern the cache.
         let mut slot = cache.and_then(|cache| cache.slot(lookup, has_body));
@@ -311,7 +335,6 @@ impl Proxy {
             return response.map(|body| RecordingBody::passthrough(ProxyBody::from_bytes(body)));
         }
 
-        let body = ReplayBuffer::new(body, parts.version);
         let mut request =
             ClientRequest::new(pool, parts, client, &body, format, &self.stream_shutdown);
         // `deliver` describes its last attempt here, for the access log.
@@ -344,4 +367,24 @@ impl Proxy {
         }
         response
     }
+}
+
+/// Counts and answers a write whose client must wait. A browser gets a page that keeps its form.
+async fn reject_write(
+    pool: &Pool,
+    wait: Duration,
+    parts: &Parts,
+    body: &ReplayBuffer,
+    format: ErrorFormat,
+) -> Response<ProxyBody> {
+    let is_read_only = false;
+    pool.totals.requests.fetch_add(1, Relaxed);
+    pool.totals
+        .count_error(ProxyError::RateLimited, is_read_only);
+
+    let form = match format {
+        ErrorFormat::Html => SavedForm::read_unsent(parts, body).await,
+        ErrorFormat::Grpc | ErrorFormat::Json => None,
+    };
+    rate_limited_response(wait, format, form)
 }
