@@ -67,7 +67,7 @@ pub(crate) enum MainCommand {
     #[command(mut_arg("write_out", |flag| flag.help("Output format: table or json [default: table]").hide_possible_values(true)))]
     Services(WithClientFlags<commands::ProbeArgs>),
     /// Run the web app
-    Web(ServerArgs<webapp::cli::Args>),
+    Web(ServerArgs<webapp::internals::AllFlags>),
     /// Inject faults into a cluster under load, and check its guarantees
     #[cfg(feature = "demo")]
     Chaos(quorate_chaos::cli::Args),

@@ -161,7 +161,7 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
         MainCommand::Web(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-web")?;
-            webapp::cli::run(args, Box::pin(shutdown)).await?;
+            args.run(Box::pin(shutdown)).await?;
         }
         MainCommand::Announce(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;

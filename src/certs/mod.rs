@@ -751,7 +751,7 @@ mod tests {
                 BALANCER_FLAGS,
             ),
             (
-                webapp::cli::Args::augment_args(Command::new("web")),
+                webapp::internals::AllFlags::augment_args(Command::new("web")),
                 WEB_FLAGS,
             ),
         ];

@@ -2,6 +2,7 @@
 //! pictures of it for `scripts/screenshots`.
 
 mod faults;
+mod typing;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

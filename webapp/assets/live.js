@@ -12,6 +12,8 @@
   // A screen reader that announced every name of a busy list could say nothing else.
   const NEWS_PAUSE_MS = 30_000;
   const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  // The path below which a proxy serves the app.
+  const PREFIX = document.documentElement.dataset.prefix ?? "";
 
   let source = null;
   let timer = null;
@@ -49,10 +51,11 @@
     wasDisconnected ||= document.hidden;
     // Browsers limit the connections to a site, so hidden pages have none.
     if (document.hidden || after === null || isLoading) return;
-    source = new EventSource("/events?after=" + encodeURIComponent(after));
+    source = new EventSource(PREFIX + "/events?after=" + encodeURIComponent(after));
     source.addEventListener("names", (event) => {
       const template = document.createElement("template");
       template.innerHTML = event.data;
+      for (const link of template.content.querySelectorAll("a")) link.setAttribute("href", PREFIX + link.getAttribute("href"));
       if (add([...template.content.querySelectorAll("tr")])) after = event.lastEventId;
       else refresh();
     });
@@ -134,10 +137,17 @@
       patch(kept, child);
       return kept;
     });
-    for (const child of unused) child.remove();
+    // A form in which the visitor has typed stays, even if its name is no longer available.
+    for (const child of unused) if (!isEditedForm(child)) child.remove();
     wanted.forEach((child, at) => {
       if (shown.children[at] !== child) shown.insertBefore(child, shown.children[at] ?? null);
     });
+  }
+
+  /** @param {Element} element */
+  function isEditedForm(element) {
+    const input = element.matches("form") ? element.querySelector("input") : null;
+    return input !== null && input.value !== input.defaultValue;
   }
 
   function identity(element) {

@@ -2,16 +2,17 @@
 
 use crate::app::{App, RegisteredName};
 use crate::body;
-use crate::entry::Entry;
-use crate::keys::Cursor;
+use crate::cursor::Cursor;
 use crate::problem::Problem;
 use crate::submission::Submission;
 use crate::urls::{name_api_path, parse_fields};
+use crate::visit::Visit;
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, Uri, header};
+use kv_names::internals::Entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ struct ErrorBody<'a> {
 }
 
 /// The JSON error response for a failed request.
-pub(crate) fn problem_response(problem: &Problem) -> Response {
+pub(crate) fn problem_response(app: &App, problem: &Problem) -> Response {
     let (status, code) = problem.status_and_code();
     let entry = match problem {
         Problem::Taken { existing, .. } => Some(&**existing),
@@ -51,7 +52,7 @@ pub(crate) fn problem_response(problem: &Problem) -> Response {
     };
     let error_body = ErrorBody {
         error: code,
-        message: problem.to_string(),
+        message: problem.message(app.is_public),
         entry,
     };
 
@@ -64,25 +65,26 @@ pub(crate) fn problem_response(problem: &Problem) -> Response {
     response
 }
 
-fn response_or_problem(result: Result<Response, Problem>) -> Response {
-    result.unwrap_or_else(|error| problem_response(&error))
+fn response_or_problem(app: &App, result: Result<Response, Problem>) -> Response {
+    result.unwrap_or_else(|error| problem_response(app, &error))
 }
 
 /// `POST /api/names`
-pub(crate) async fn create(State(app): State<Arc<App>>, request: Request) -> Response {
-    response_or_problem(try_create(&app, request).await)
+pub(crate) async fn create(visit: Visit, request: Request) -> Response {
+    response_or_problem(&visit.app, try_create(&visit, request).await)
 }
 
-async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
+async fn try_create(visit: &Visit, request: Request) -> Result<Response, Problem> {
     let body = body::read(request, "application/json").await?;
     let create_request = parse_create_request(&body)?;
     // A `Submission` identifies a registration across its retries. Each API request is a new one.
-    let RegisteredName { name, entry, .. } = app
+    let RegisteredName { name, entry, .. } = visit
+        .app
         .register(&create_request.name, Submission::random())
         .await?;
 
     let mut response = (StatusCode::CREATED, Json(entry)).into_response();
-    if let Ok(location) = HeaderValue::from_str(&name_api_path(&name)) {
+    if let Ok(location) = HeaderValue::from_str(&visit.link(&name_api_path(&name))) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     Ok(response)
@@ -107,7 +109,7 @@ fn parse_create_request(body: &[u8]) -> Result<CreateNameRequest, Problem> {
 
 /// `GET /api/names`
 pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    response_or_problem(try_list(&app, &uri).await)
+    response_or_problem(&app, try_list(&app, &uri).await)
 }
 
 async fn try_list(app: &App, uri: &Uri) -> Result<Response, Problem> {
@@ -137,7 +139,7 @@ pub(crate) async fn lookup(
     State(app): State<Arc<App>>,
     name: Result<Path<String>, PathRejection>,
 ) -> Response {
-    response_or_problem(try_lookup(&app, name).await)
+    response_or_problem(&app, try_lookup(&app, name).await)
 }
 
 async fn try_lookup(

@@ -4,17 +4,18 @@
 //! with all its retries, of which an earlier one may have stored the name. A `Problem` says why a
 //! request failed.
 
+use crate::capacity::NameLimit;
 use crate::clock::Clock;
-use crate::entry::{Entry, StoredEntry};
 use crate::first_page::FirstPageCache;
-use crate::list::StoreVersion;
+use crate::list::{StoreVersion, read_version};
 use crate::live::Names;
-use crate::name::Name;
 use crate::problem::Problem;
 use crate::registry::{Registration, Registry, StoreError};
 use crate::request_metrics::RequestMetrics;
 use crate::shared_read::SharedRead;
 use crate::submission::Submission;
+use kv_names::internals::{Entry, Name, StoredEntry, check_scripts};
+use kv_proto::internals::ErrorCode;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -29,11 +30,16 @@ pub struct App {
     pub(crate) registry: Registry,
     pub(crate) first_page: FirstPageCache,
     pub(crate) name_feed: Arc<Names>,
-    /// Shared by the event streams, which may all check the store at the same moment.
+    /// Shared by the event streams and registrations, which may all check the store at the same
+    /// moment.
     pub(crate) store_version: SharedRead<StoreVersion>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: String,
     pub(crate) console_url: Option<String>,
+    /// Whether anyone can reach the app. It then hides everything that is meant for operators, and
+    /// rejects names that mix scripts.
+    pub(crate) is_public: bool,
+    pub(crate) name_limit: Option<Arc<NameLimit>>,
     pub(crate) request_permits: Semaphore,
     pub(crate) request_metrics: RequestMetrics,
 }
@@ -56,6 +62,8 @@ impl App {
             clock,
             host,
             console_url: None,
+            is_public: false,
+            name_limit: None,
             request_permits: Semaphore::new(REQUESTS_MAX),
             request_metrics: RequestMetrics::new(),
         }
@@ -93,7 +101,7 @@ impl App {
         input: &str,
         submission: Submission,
     ) -> Result<RegisteredName, Problem> {
-        let name = parse_name(input)?;
+        let name = self.parse_new_name(input)?;
         let new_entry = StoredEntry::new(
             &name,
             self.clock.now(),
@@ -102,19 +110,11 @@ impl App {
             submission.registration_id(&name),
         );
 
-        let mut outcome = self.registry.register(&name, &new_entry).await;
-        // A store that rejects writes or is full still serves reads, so it can show whether an
-        // earlier attempt has stored the name.
-        if submission.may_be_stored
-            && matches!(
-                outcome,
-                Err(StoreError::Refused(_) | StoreError::Exhausted(_))
-            )
-            && let Some(earlier_outcome) = self.registry.read_outcome(&name, &new_entry).await
-        {
-            outcome = Ok(earlier_outcome);
-        }
-
+        let outcome = match self.store_entry(&name, &new_entry, submission).await {
+            Ok(Some(registration)) => Ok(registration),
+            Ok(None) => return Err(Problem::Closed { name, submission }),
+            Err(error) => Err(error),
+        };
         match outcome {
             Ok(Registration::Created { entry, node_id }) => Ok(RegisteredName {
                 name,
@@ -125,6 +125,7 @@ impl App {
                 name,
                 existing: Box::new(existing),
             }),
+            Ok(Registration::Blocked) => Err(Problem::Blocked { name }),
             // This attempt stored nothing, but the outcome of an earlier one is still unknown.
             // `Exhausted` is not converted, so that the page can name the store's limit.
             Err(
@@ -140,6 +141,64 @@ impl App {
         }
     }
 
+    /// Parses a name for a registration. Lookups do not apply the stricter rules of a public site,
+    /// because a name may have been registered without them.
+    fn parse_new_name(&self, input: &str) -> Result<Name, Problem> {
+        let name = parse_name(input)?;
+        if self.is_public {
+            check_scripts(&name).map_err(|reason| Problem::InvalidName {
+                input: input.to_owned(),
+                reason,
+            })?;
+        }
+        Ok(name)
+    }
+
+    /// Writes an entry, or finds the existing one. `None` if there is no room for another name.
+    async fn store_entry(
+        &self,
+        name: &Name,
+        entry: &StoredEntry,
+        submission: Submission,
+    ) -> Result<Option<Registration>, StoreError> {
+        // The name may be taken, also by an earlier attempt that got the last place.
+        if self.is_full().await? {
+            return self.registry.read_outcome(name, entry).await;
+        }
+
+        let error = match self.registry.register(name, entry).await {
+            Err(error @ (StoreError::Refused(_) | StoreError::Exhausted(_))) => error,
+            outcome => return outcome.map(Some),
+        };
+        if self.is_public && is_prefix_quota_error(&error) {
+            return self.registry.read_outcome(name, entry).await;
+        }
+
+        // A store that rejects writes or is full still serves reads, so it can show whether an
+        // earlier attempt has stored the name.
+        if submission.may_be_stored
+            && let Ok(Some(earlier_outcome)) = self.registry.read_outcome(name, entry).await
+        {
+            return Ok(Some(earlier_outcome));
+        }
+        Err(error)
+    }
+
+    async fn is_full(&self) -> Result<bool, StoreError> {
+        if self.name_limit.is_none() {
+            return Ok(false);
+        }
+
+        let version = self.store_version.get(|_| read_version(&self.registry));
+        Ok(self.is_closed_at(version.await?.total()))
+    }
+
+    /// Whether registration is closed with this number of names.
+    pub(crate) fn is_closed_at(&self, names: u64) -> bool {
+        let limit = self.name_limit.as_ref();
+        limit.is_some_and(|limit| limit.is_reached(names))
+    }
+
     /// Looks up the entry of a name.
     pub(crate) async fn look_up(&self, input: &str) -> Result<(Name, Entry), Problem> {
         let name = parse_name(input)?;
@@ -153,6 +212,12 @@ impl App {
             None => Err(Problem::NotRegistered),
         }
     }
+}
+
+/// Whether the names have reached a quota of their own, which an operator has set for their prefix.
+fn is_prefix_quota_error(error: &StoreError) -> bool {
+    matches!(error, StoreError::Refused(message) | StoreError::Exhausted(message)
+        if ErrorCode::find_in(message) == Some(ErrorCode::PrefixQuotaExceeded))
 }
 
 /// Parses a name from user input.

@@ -4,6 +4,7 @@
 //! `NameFeed` passes new ones from a watch to the open pages.
 
 use crate::app::App;
+use crate::capacity::NameLimit;
 use crate::clock::SystemClock;
 use crate::live::Names as NameFeed;
 use crate::registry::{CALL_TIMEOUT, Registry};
@@ -13,6 +14,7 @@ use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Config, Instance, LoginArgs, LoginError, Tls};
 use kv_serve::internals::shutdown_deadline;
 use kv_tls::address::{Address, AddressError};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,10 +110,21 @@ pub enum RunError {
 /// If a file, a password, an endpoint or the listening address cannot be used. An unreachable store
 /// is not an error: the page reports it until the store responds.
 pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), RunError>> {
-    Box::pin(serve(args, shutdown))
+    Box::pin(serve(args, Protections::default(), shutdown))
 }
 
-async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> {
+/// What a site that anyone can reach needs. The default is none of it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Protections {
+    pub is_public: bool,
+    pub names_max: Option<u64>,
+}
+
+pub(crate) async fn serve(
+    args: Args,
+    protections: Protections,
+    shutdown: BoxFuture<'_, ()>,
+) -> Result<(), RunError> {
     let Args {
         listen,
         endpoints,
@@ -146,13 +159,8 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
 
     let stop = CancellationToken::new();
     let announce_task = advertise.map(|url| {
-        let advertised_url = if url == ADVERTISE_AUTO {
-            format!("http://{}:{}", system_host_name(), address.port())
-        } else {
-            url
-        };
         let instance = Instance {
-            address: advertised_url,
+            address: advertised_url(url, address, protections.is_public),
             host: host.clone(),
             paths: Vec::new(),
             timeout: None,
@@ -172,13 +180,14 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
             .clone()
             .watch_store(client.clone(), stop.clone().cancelled_owned()),
     );
-    let app = App::new(
-        Registry::new(client),
-        name_feed,
-        Arc::new(SystemClock),
-        host,
-    )
-    .with_console(console);
+    let name_limit = start_name_limit(protections, &client, endpoints, &stop);
+    let registry = Registry::new(client);
+    let app = App {
+        is_public: protections.is_public,
+        name_limit,
+        console_url: console.filter(|_| !protections.is_public),
+        ..App::new(registry, name_feed, Arc::new(SystemClock), host)
+    };
 
     let mut shutdown_guard = None;
     let graceful_shutdown = async {
@@ -199,6 +208,42 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
     drop(shutdown_guard);
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Resolves `--advertise`. A public web app listens on the loopback address by default, which the
+/// host name need not resolve to.
+fn advertised_url(url: String, address: SocketAddr, is_public: bool) -> String {
+    if url != ADVERTISE_AUTO {
+        url
+    } else if is_public && address.ip().is_loopback() {
+        format!("http://{address}")
+    } else {
+        format!("http://{}:{}", system_host_name(), address.port())
+    }
+}
+
+/// Returns the limit on names. The default limit of a public site follows the store's quota until
+/// `stop` is cancelled.
+fn start_name_limit(
+    protections: Protections,
+    client: &Client,
+    endpoints: Vec<String>,
+    stop: &CancellationToken,
+) -> Option<Arc<NameLimit>> {
+    if let Some(names_max) = protections.names_max {
+        return Some(Arc::new(NameLimit::fixed(names_max)));
+    }
+    if !protections.is_public {
+        return None;
+    }
+
+    let limit = Arc::new(NameLimit::for_public_site());
+    let (task_limit, client, stop) = (Arc::clone(&limit), client.clone(), stop.clone());
+    tokio::spawn(async move {
+        stop.run_until_cancelled(task_limit.follow_quota(&client, &endpoints))
+            .await
+    });
+    Some(limit)
 }
 
 fn system_host_name() -> String {

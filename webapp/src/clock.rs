@@ -1,6 +1,6 @@
 //! The current time, behind a trait so that tests can set it, and the formatting of times.
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::{DateTime, Utc};
 use std::sync::Arc;
 
 const MINUTE_S: i64 = 60;
@@ -31,12 +31,6 @@ impl<C: Clock + ?Sized> Clock for Arc<C> {
     }
 }
 
-/// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
-pub(crate) fn rfc3339(time: DateTime<Utc>) -> String {
-    let use_z_suffix = true;
-    time.to_rfc3339_opts(SecondsFormat::Millis, use_z_suffix)
-}
-
 /// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`,
 /// because the clocks of hosts differ.
 pub(crate) fn format_age(now: DateTime<Utc>, time: DateTime<Utc>) -> String {
@@ -59,6 +53,7 @@ pub(crate) fn format_age(now: DateTime<Utc>, time: DateTime<Utc>) -> String {
 mod tests {
     use super::*;
     use chrono::TimeDelta;
+    use kv_names::internals::rfc3339;
 
     #[test]
     fn age_is_formatted_in_the_largest_whole_unit() {

@@ -3,11 +3,13 @@
 //! | event | id | data |
 //! | --- | --- | --- |
 //! | `names` | the revision | the new names, as rows of the page's table |
-//! | `missed` | none | `reload`; names were missed, changed or deleted, so the client must read the list again |
+//! | `missed` | none | `reload`; names were missed, changed, deleted or blocked, so the client must read the list again |
 //!
 //! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection,
 //! otherwise in `?after=`. An instance that has not reached this revision yet sends nothing until
 //! it has. If the store itself has not reached it, as after a restore, the client gets `missed`.
+//!
+//! All clients share the rows, so their links lack the path prefix of a proxy. The script adds it.
 //!
 //! This module writes the format itself, because axum's `Sse` can neither share one event among
 //! many clients nor send several events in one chunk.
@@ -18,8 +20,9 @@ use crate::live::{FeedConnection, FeedItem, NameBatch};
 use crate::pages;
 use crate::problem::Problem;
 use crate::urls::parse_fields;
+use crate::visit::Visit;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, Stream, StreamExt};
 use std::convert::Infallible;
@@ -49,13 +52,14 @@ const HEADERS: [(&str, &str); 3] = [
 ];
 
 /// `GET /events`
-pub(crate) async fn stream_events(State(app): State<Arc<App>>, request: Request) -> Response {
+pub(crate) async fn stream_events(visit: Visit, request: Request) -> Response {
+    let app = Arc::clone(&visit.app);
     let last_revision = match last_seen_revision(&request) {
         Ok(last_revision) => last_revision,
-        Err(problem) => return app.problem_response(request.uri(), &problem),
+        Err(problem) => return visit.problem_response(request.uri(), &problem),
     };
     let Some(permit) = app.name_feed.try_reserve_listener() else {
-        return app.problem_response(request.uri(), &Problem::Busy);
+        return visit.problem_response(request.uri(), &Problem::Busy);
     };
 
     let subscriber = EventSubscriber {

@@ -19,7 +19,7 @@
 //! | `GET /api/names/NAME` | 200 and the entry |
 //! | `GET /events?after=REVISION` | the names registered after that revision, as server-sent events |
 //! | `GET /livez`, `GET /readyz` | health, see `health.rs` |
-//! | `GET /metrics` | request counts in Prometheus' text format |
+//! | `GET /metrics` | request counts in Prometheus' text format; on a public site, not through a proxy |
 //!
 //! An entry is `{"name", "registered_at", "host"}`; `registered_at` is RFC 3339 in UTC with
 //! milliseconds. In the redirect after a registration, `node` is the storage node that confirmed
@@ -37,13 +37,14 @@
 //! | 400 | `bad_limit`, `bad_cursor` | not a number from 1 to 100; not a cursor of this list |
 //! | 400 | `body_broken` | the body is incomplete |
 //! | 403 | `cross_site` | sent by a page of another site (by `Sec-Fetch-Site`, otherwise by `Origin` and `Host`) |
+//! | 403 | `blocked`, `closed` | an operator has blocked the name; the number of names has reached its limit |
 //! | 404 | `not_registered`, `no_such_page` | the name is free; no such path |
 //! | 405 | `method_not_allowed` | the `Allow` header lists the methods |
 //! | 408 | `body_too_slow` | the body took longer than 10 s |
 //! | 409 | `taken` | the earlier entry is in `entry` |
 //! | 413 | `body_too_large` | more than 16 KiB |
 //! | 415 | `unsupported_media_type` | not `application/json` (API) or `application/x-www-form-urlencoded` (page) |
-//! | 422 | `invalid_name` | see `name.rs` |
+//! | 422 | `invalid_name` | see `crates/names` |
 //! | 500 | `corrupt_entry` | another program wrote to the app's keys |
 //! | 503 | `no_quorum`, `store_refused`, `busy` | nothing was stored |
 //! | 504 | `timeout` | a read took too long; nothing has changed |
@@ -56,17 +57,17 @@ mod api;
 mod app;
 mod assets;
 mod body;
+mod capacity;
 pub mod cli;
 mod clock;
-mod entry;
+mod cursor;
 mod events;
 mod first_page;
+mod flags;
 mod health;
-mod keys;
 mod list;
 mod live;
 mod middleware;
-mod name;
 mod pages;
 mod problem;
 mod registry;
@@ -77,10 +78,19 @@ mod server;
 mod shared_read;
 mod submission;
 mod urls;
+mod visit;
 
 pub use app::App;
 pub use body::BODY_BYTES_MAX;
 pub use clock::Clock;
-pub use keys::BY_NAME;
 pub use registry::Registry;
 pub use server::{BindError, Server};
+
+/// Prefix of the keys that hold one entry per name.
+pub const BY_NAME: &str = kv_names::internals::BY_NAME;
+
+/// For the program `quorate`. Not part of the public interface.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::flags::AllFlags;
+}

@@ -2,19 +2,19 @@
 //!
 //! Each name has a primary key, and a row in each of two indexes: one ordered newest first, the
 //! other oldest first. The indexes give the order, but a row counts only while the primary key
-//! holds the same registration. The rows of deleted names stay in the store, so restoring the key
-//! is enough to list the name again. All reads for one page use one revision.
+//! holds the same registration. If a user deletes only the primary key, the rows stay until
+//! `kv-client names remove` cleans them up. All reads for one page use one revision.
 //!
 //! Reading a page checks each row against its primary key. If the stale rows of deleted names are
-//! many compared with the remaining names, or if an index has been deleted, all primary keys are
-//! scanned instead.
+//! many compared with the remaining names, or if rows are missing, all primary keys are scanned
+//! instead. A row is missing if its index was deleted, or if a deletion was undone after the row
+//! had been cleaned up.
 
-use crate::entry::{Entry, StoredEntry};
-use crate::keys::{
-    BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, key_after, name_key, prefix_end,
-};
-use crate::registry::{Registry, StoreError};
+use crate::cursor::Cursor;
+use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
+use kv_client::prefix_end;
+use kv_names::internals::{BY_NAME, BY_TIME, BY_TIME_ASC, Entry, Position, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
@@ -62,6 +62,11 @@ impl StoreVersion {
             && own.raft_term == others.raft_term
             && own.revision == others.revision
             && self.total == other.total
+    }
+
+    /// The number of names.
+    pub(crate) fn total(&self) -> u64 {
+        self.total
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -190,19 +195,24 @@ impl PageReader<'_> {
                 BY_TIME_ASC,
             ),
         };
+        if cursor.is_some() && self.is_index_incomplete(index_prefix).await? {
+            return self.scan_primary_keys(cursor, limit).await;
+        }
+
         let mut entries = Vec::new();
         let mut batch_rows = limit.min(CHECK_BATCH_ROWS);
         let mut checked_rows = 0_usize;
 
         loop {
             let response = self
-                .range(start, prefix_end(index_prefix).into(), batch_rows)
+                .range(start, prefix_end(index_prefix.as_bytes()), batch_rows)
                 .await?;
+            // Without a cursor, the count of the first read covers the whole index.
+            let is_first_read = cursor.is_none() && checked_rows == 0;
+            if is_first_read && response.count.unsigned_abs() < self.count_names().await? {
+                return self.scan_primary_keys(cursor, limit).await;
+            }
             let Some(last) = response.kvs.last() else {
-                // Either the list ends here, or the rest of the index has been deleted.
-                if self.is_index_incomplete(index_prefix).await? {
-                    return self.scan_primary_keys(cursor, limit).await;
-                }
                 return Ok(entries);
             };
 
@@ -250,7 +260,7 @@ impl PageReader<'_> {
         let row_count = self
             .range(
                 Bytes::from(index_prefix),
-                prefix_end(index_prefix).into(),
+                prefix_end(index_prefix.as_bytes()),
                 limit,
             )
             .await?
@@ -304,7 +314,7 @@ impl PageReader<'_> {
         let mut next_key = Some(Bytes::from(BY_NAME));
         while let Some(start) = next_key {
             let response = self
-                .range(start, prefix_end(BY_NAME).into(), SCAN_BATCH_KEYS)
+                .range(start, prefix_end(BY_NAME.as_bytes()), SCAN_BATCH_KEYS)
                 .await?;
             for stored in response.kvs.iter().filter_map(StoredEntry::from_primary_kv) {
                 let is_beyond_cursor = match cursor {
@@ -375,7 +385,7 @@ impl PageReader<'_> {
 fn count_request(revision: i64) -> RangeRequest {
     RangeRequest {
         key: BY_NAME.into(),
-        range_end: prefix_end(BY_NAME).into(),
+        range_end: prefix_end(BY_NAME.as_bytes()),
         revision,
         count_only: true,
         ..RangeRequest::default()

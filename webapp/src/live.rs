@@ -9,17 +9,16 @@
 //! Waking a listener costs a write in the web app and another in the balancer. While names arrive
 //! in quick succession, listeners are therefore woken only once per [`WAKE_INTERVAL`].
 //!
-//! Any other change to the names, such as a deletion, also makes listeners read the list again.
-//! Only the store knows which name moves up to fill a page.
+//! Any other change to the names, such as a deletion or a block, makes listeners read the list
+//! again. Only the store knows which name moves up to fill a page.
 //!
 //! A restored store reuses revisions. The client library resumes a watch there as if nothing had
 //! happened, so the feed checks the store each time, and starts a new watch if it was replaced.
 
-use crate::entry::{Entry, StoredEntry};
-use crate::keys::{BY_NAME, prefix_end};
 use crate::list::read_version;
 use crate::registry::Registry;
-use kv_client::{Client, Error, Watch, WatchItem};
+use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
+use kv_names::internals::{BLOCKED, BY_NAME, Entry, StoredEntry};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
 use std::collections::VecDeque;
@@ -154,13 +153,13 @@ impl Names {
         self.wake_ups.send_replace(());
     }
 
-    /// Watches the prefix `BY_NAME`, which has one key per name, until the watch ends or fails, or
-    /// the store is replaced.
+    /// Watches the keys of blocked and registered names, until the watch ends or fails, or the
+    /// store is replaced.
     async fn watch_once(&self, client: &Client) -> Result<(), Error> {
         let mut watch = client
             .watch(WatchCreateRequest {
-                key: BY_NAME.into(),
-                range_end: prefix_end(BY_NAME).into(),
+                key: BLOCKED.into(),
+                range_end: prefix_end(BY_NAME.as_bytes()),
                 ..WatchCreateRequest::default()
             })
             .await?;
@@ -211,7 +210,7 @@ impl Names {
                 }
 
                 let is_new_key = event.r#type() == EventType::Put && kv.version == 1;
-                // Decoding fails if the value is not an entry, or is the entry of another name.
+                // Decoding fails for a block, and for a value that is not the entry of its key.
                 match StoredEntry::from_primary_kv(kv) {
                     Some(stored) if is_new_key => state.add(kv.mod_revision, stored.entry),
                     _ => state.reset(kv.mod_revision),
@@ -333,9 +332,8 @@ impl FeedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::name_key;
-    use crate::name::Name;
     use chrono::DateTime;
+    use kv_names::internals::{Name, name_key};
     use kv_proto::mvccpb::KeyValue;
     use proptest::prelude::*;
     use tokio::time::Instant;

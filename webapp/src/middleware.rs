@@ -3,6 +3,7 @@
 use crate::app::App;
 use crate::pages;
 use crate::problem::Problem;
+use crate::visit::Visit;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -57,31 +58,27 @@ pub(crate) async fn set_security_headers(request: Request, next: Next) -> Respon
 /// Rejects changes that a browser requests for a page of another origin. The app has no private
 /// data, but other sites must not register names on behalf of their visitors.
 pub(crate) async fn reject_cross_origin_writes(
-    State(app): State<Arc<App>>,
+    visit: Visit,
     request: Request,
     next: Next,
 ) -> Response {
     let is_cross_origin_write =
         !request.method().is_safe() && is_cross_origin(request.uri(), request.headers());
     if is_cross_origin_write {
-        return app.problem_response(request.uri(), &Problem::CrossSite);
+        return visit.problem_response(request.uri(), &Problem::CrossSite);
     }
     next.run(request).await
 }
 
 /// Limits the number of concurrent requests.
-pub(crate) async fn limit_concurrency(
-    State(app): State<Arc<App>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match app.request_permits.try_acquire() {
+pub(crate) async fn limit_concurrency(visit: Visit, request: Request, next: Next) -> Response {
+    match visit.app.request_permits.try_acquire() {
         Ok(_permit) => next.run(request).await,
         // A rejected form gets a page that keeps what the visitor has typed.
         Err(_) if request.method() == Method::POST && request.uri().path() == "/names" => {
-            pages::reject_as_busy(&app, request).await
+            pages::reject_as_busy(&visit, request).await
         }
-        Err(_) => app.problem_response(request.uri(), &Problem::Busy),
+        Err(_) => visit.problem_response(request.uri(), &Problem::Busy),
     }
 }
 

@@ -7,32 +7,34 @@
 
 use crate::app::{App, PAGE_LEN, RegisteredName, parse_name};
 use crate::assets::{ICON_PATH, script_link, style_link};
-use crate::clock::{format_age, rfc3339};
-use crate::entry::Entry;
-use crate::keys::Cursor;
+use crate::clock::format_age;
+use crate::cursor::Cursor;
 use crate::list::{self, Page};
-use crate::name::Name;
 use crate::problem::Problem;
 use crate::registry::StoreError;
 use crate::search::search;
 use crate::submission::Submission;
 use crate::urls::{name_page_path, parse_fields, parse_form, percent_encode};
+use crate::visit::Visit;
 use crate::{body, clock::Clock};
 use askama::Template;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, Request};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use http::{HeaderMap, StatusCode, Uri, header};
+use kv_names::internals::{Entry, Name, rfc3339};
 use kv_proto::origin;
 use std::sync::Arc;
 
 /// The common parts of all pages.
 struct PageLayout<'a> {
     host: &'a str,
+    /// What precedes the path in every link.
+    prefix: &'a str,
     // The URLs of the assets.
     style: String,
     script: String,
-    icon: &'static str,
+    icon: String,
     has_console: bool,
     /// The server's time, from which the script computes ages. The visitor's clock may be wrong.
     now: String,
@@ -88,6 +90,8 @@ struct ListPage<'a> {
     node: Option<String>,
     /// Whether this is the first page, with the newest names.
     is_first_page: bool,
+    /// Whether the number of names has reached its limit.
+    is_closed: bool,
     /// The revision at which the list was read. The script asks for the changes after it.
     revision: i64,
     /// The number of names; `None` if there are none, or if this is not the first page.
@@ -115,6 +119,7 @@ struct EntryPage<'a> {
     name: &'a str,
     /// Its entry; `None` if it is not registered.
     exact: Option<EntryRow>,
+    is_blocked: bool,
     /// Other names that begin with it.
     rows: Vec<EntryRow>,
     has_more: bool,
@@ -126,8 +131,8 @@ struct EntryPage<'a> {
 #[template(path = "outage.html")]
 struct OutagePage<'a> {
     layout: PageLayout<'a>,
-    /// The store's message, if it answers but has reached a limit.
-    limit_message: Option<&'a str>,
+    /// Why the store has rejected the request, if it answers but has reached a limit.
+    limit_message: Option<String>,
     /// The registration that waits for the store.
     submission: Option<Submission>,
     form: Option<RegistrationForm>,
@@ -145,28 +150,35 @@ struct ProblemPage<'a> {
     form: Option<RegistrationForm>,
 }
 
-impl App {
+impl Visit {
     fn page_layout(&self) -> PageLayout<'_> {
         PageLayout {
-            host: &self.host,
-            style: style_link(),
-            script: script_link(),
-            icon: ICON_PATH,
-            has_console: self.console_url.is_some(),
-            now: rfc3339(self.clock.now()),
+            host: &self.app.host,
+            prefix: &self.prefix,
+            style: self.link(&style_link()),
+            script: self.link(&script_link()),
+            icon: self.link(ICON_PATH),
+            has_console: self.app.console_url.is_some(),
+            now: rfc3339(self.app.clock.now()),
         }
     }
 
     fn entry_row(&self, entry: Entry) -> EntryRow {
+        EntryRow::new(entry, &self.app, &self.prefix)
+    }
+}
+
+impl EntryRow {
+    fn new(entry: Entry, app: &App, prefix: &str) -> EntryRow {
         let Entry {
             name,
             registered_at,
             host,
         } = entry;
         EntryRow {
-            href: format!("/names/{}", percent_encode(&name)),
+            href: format!("{prefix}/names/{}", percent_encode(&name)),
             registered_at: rfc3339(registered_at),
-            age: format_age(self.clock.now(), registered_at),
+            age: format_age(app.clock.now(), registered_at),
             name,
             host,
         }
@@ -183,11 +195,12 @@ fn render(status: StatusCode, page: &impl Template) -> Response {
     }
 }
 
-/// Renders entries as rows of the list.
+/// Renders entries as rows of the list, without a prefix in their links.
 pub(crate) fn render_rows(app: &App, entries: &[Entry]) -> String {
+    let prefix = "";
     let rows = entries
         .iter()
-        .map(|entry| app.entry_row(entry.clone()))
+        .map(|entry| EntryRow::new(entry.clone(), app, prefix))
         .collect();
     RowsFragment { rows }.render().unwrap_or_else(|error| {
         tracing::error!(%error, "cannot render rows");
@@ -195,19 +208,19 @@ pub(crate) fn render_rows(app: &App, entries: &[Entry]) -> String {
     })
 }
 
-fn response_or_problem(app: &App, result: Result<Response, Problem>) -> Response {
-    result.unwrap_or_else(|error| problem_response(app, &error))
+fn response_or_problem(visit: &Visit, result: Result<Response, Problem>) -> Response {
+    result.unwrap_or_else(|error| problem_response(visit, &error))
 }
 
 /// `GET /`
-pub(crate) async fn home(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let page = try_home(&app, &uri).await;
+pub(crate) async fn home(visit: Visit, uri: Uri) -> Response {
+    let page = try_home(&visit, &uri).await;
     page.unwrap_or_else(|error| {
-        problem_response_with_form(&app, &error, Some(RegistrationForm::default()))
+        problem_response_with_form(&visit, &error, Some(RegistrationForm::default()))
     })
 }
 
-async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
+async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
     let mut cursor = None;
     // After a registration, the redirect passes the name and the storage node that confirmed it.
     let mut registered_name = None;
@@ -225,8 +238,8 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     }
 
     let page = match cursor {
-        None => app.first_page.read(&app.registry).await,
-        Some(_) => list::read_page(&app.registry, cursor, PAGE_LEN)
+        None => visit.app.first_page.read(&visit.app.registry).await,
+        Some(_) => list::read_page(&visit.app.registry, cursor, PAGE_LEN)
             .await
             .map(Arc::new),
     };
@@ -239,19 +252,19 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     } = *page.map_err(Problem::read_failed)?;
 
     let confirmed = match registered_name {
-        Some(name) => confirmation_row(app, &name).await?,
+        Some(name) => confirmation_row(visit, &name).await?,
         None => None,
     };
     let node = match node_id {
-        Some(id) if confirmed.is_some() => Some(app.registry.node_name(id).await),
+        Some(id) if confirmed.is_some() => Some(visit.app.registry.node_name(id).await),
         _ => None,
     };
 
-    let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
+    let link = |cursor: Cursor| visit.link(&format!("/?cursor={}", cursor.encode()));
     // Only the first page has a `total`.
     let is_first_page = total.is_some();
     let page = ListPage {
-        layout: app.page_layout(),
+        layout: visit.page_layout(),
         form: RegistrationForm {
             skips_autofocus: !is_first_page,
             has_confirmation: confirmed.is_some(),
@@ -260,12 +273,13 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
         confirmed,
         node,
         is_first_page,
+        is_closed: total.is_some_and(|total| visit.app.is_closed_at(total)),
         revision,
         formatted_total: group_digits(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
         rows: entries
             .iter()
-            .map(|entry| app.entry_row(entry.clone()))
+            .map(|entry| visit.entry_row(entry.clone()))
             .collect(),
         newer: newer.map(link),
         older: older.map(link),
@@ -275,22 +289,22 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
 
 /// Looks up the name to confirm, because `?registered=` alone does not prove that it is registered.
 /// An outage fails the page, whereas other errors only leave out the confirmation.
-async fn confirmation_row(app: &App, name: &Name) -> Result<Option<EntryRow>, Problem> {
-    match app.registry.lookup(name).await {
-        Ok(entry) => Ok(entry.map(|entry| app.entry_row(entry))),
+async fn confirmation_row(visit: &Visit, name: &Name) -> Result<Option<EntryRow>, Problem> {
+    match visit.app.registry.lookup(name).await {
+        Ok(entry) => Ok(entry.map(|entry| visit.entry_row(entry))),
         Err(error) if error.is_outage() => Err(Problem::read_failed(error)),
         Err(_) => Ok(None),
     }
 }
 
 /// `POST /names`
-pub(crate) async fn register(State(app): State<Arc<App>>, request: Request) -> Response {
-    response_or_problem(&app, try_register(&app, request).await)
+pub(crate) async fn register(visit: Visit, request: Request) -> Response {
+    response_or_problem(&visit, try_register(&visit, request).await)
 }
 
 /// Answers `POST /names` on an overloaded instance. The page keeps the name and the ticket for
 /// another attempt.
-pub(crate) async fn reject_as_busy(app: &App, request: Request) -> Response {
+pub(crate) async fn reject_as_busy(visit: &Visit, request: Request) -> Response {
     let form = read_form(request)
         .await
         .ok()
@@ -299,7 +313,7 @@ pub(crate) async fn reject_as_busy(app: &App, request: Request) -> Response {
             submission: Some(submission),
             ..RegistrationForm::default()
         });
-    problem_response_with_form(app, &Problem::Busy, form)
+    problem_response_with_form(visit, &Problem::Busy, form)
 }
 
 async fn read_form(request: Request) -> Result<(String, Submission), Problem> {
@@ -309,46 +323,43 @@ async fn read_form(request: Request) -> Result<(String, Submission), Problem> {
     Ok((input.unwrap_or_default(), submission))
 }
 
-async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
+async fn try_register(visit: &Visit, request: Request) -> Result<Response, Problem> {
     let (input, submission) = read_form(request).await?;
-    let RegisteredName { name, node_id, .. } = app.register(&input, submission).await?;
+    let RegisteredName { name, node_id, .. } = visit.app.register(&input, submission).await?;
     let node_param = node_id
         .map(|id| format!("&node={id:x}"))
         .unwrap_or_default();
-    Ok(Redirect::to(&format!(
-        "/?registered={}{node_param}",
-        percent_encode(name.display_name())
-    ))
-    .into_response())
+    let name = percent_encode(name.display_name());
+    Ok(redirect(visit, &format!("/?registered={name}{node_param}")))
+}
+
+fn redirect(visit: &Visit, path: &str) -> Response {
+    Redirect::to(&visit.link(path)).into_response()
 }
 
 /// `GET /names?name=…`: the target of the lookup form.
-pub(crate) async fn redirect_to_name(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    response_or_problem(&app, try_redirect_to_name(&uri))
+pub(crate) async fn redirect_to_name(visit: Visit, uri: Uri) -> Response {
+    response_or_problem(&visit, try_redirect_to_name(&visit, &uri))
 }
 
-fn try_redirect_to_name(uri: &Uri) -> Result<Response, Problem> {
+fn try_redirect_to_name(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
     // After a failed `POST /names`, the address bar shows the form's URL. Opening that URL must
     // work, so its parameters are accepted and ignored. `quorate-resend` is meant for the balancer.
     let [input, ..] = parse_fields(query, ["name", "ticket", "unsure", "quorate-resend"])
         .map_err(Problem::BadQuery)?;
     let Some(input) = input else {
-        return Ok(Redirect::to("/").into_response());
+        return Ok(redirect(visit, "/"));
     };
 
     let name = parse_name(&input)?;
-    Ok(Redirect::to(&name_page_path(&name)).into_response())
+    Ok(redirect(visit, &name_page_path(&name)))
 }
 
 /// `GET /console`: leads to the console of the cluster.
-pub(crate) async fn redirect_to_console(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Response {
-    let Some(address) = &app.console_url else {
-        return problem_response(&app, &Problem::NoSuchPage);
+pub(crate) async fn redirect_to_console(visit: Visit, uri: Uri, headers: HeaderMap) -> Response {
+    let Some(address) = &visit.app.console_url else {
+        return problem_response(&visit, &Problem::NoSuchPage);
     };
 
     // A URL without a host, such as `http://:2379`, gets the host that the browser has asked for.
@@ -360,19 +371,16 @@ pub(crate) async fn redirect_to_console(
 }
 
 /// `GET /names/{name}`
-pub(crate) async fn lookup(
-    State(app): State<Arc<App>>,
-    name: Result<Path<String>, PathRejection>,
-) -> Response {
-    response_or_problem(&app, try_lookup(&app, name).await)
+pub(crate) async fn lookup(visit: Visit, name: Result<Path<String>, PathRejection>) -> Response {
+    response_or_problem(&visit, try_lookup(&visit, name).await)
 }
 
 async fn try_lookup(
-    app: &App,
+    visit: &Visit,
     name: Result<Path<String>, PathRejection>,
 ) -> Result<Response, Problem> {
     let name = parse_name(&name.map_err(|_| Problem::BadPath)?)?;
-    let matches = search(&app.registry, &name, PAGE_LEN)
+    let matches = search(&visit.app.registry, &name, PAGE_LEN)
         .await
         .map_err(Problem::read_failed)?;
 
@@ -381,14 +389,15 @@ async fn try_lookup(
         None => StatusCode::NOT_FOUND,
     };
     let page = EntryPage {
-        layout: app.page_layout(),
+        layout: visit.page_layout(),
         name: name.display_name(),
-        exact: matches.exact.map(|entry| app.entry_row(entry)),
+        exact: matches.exact.map(|entry| visit.entry_row(entry)),
         rows: matches
             .others
             .into_iter()
-            .map(|entry| app.entry_row(entry))
+            .map(|entry| visit.entry_row(entry))
             .collect(),
+        is_blocked: matches.is_blocked,
         has_more: matches.has_more,
         revision: matches.revision,
         form: RegistrationForm {
@@ -400,8 +409,8 @@ async fn try_lookup(
 }
 
 /// The error page for a failed request.
-pub(crate) fn problem_response(app: &App, problem: &Problem) -> Response {
-    problem_response_with_form(app, problem, retry_form(problem))
+pub(crate) fn problem_response(visit: &Visit, problem: &Problem) -> Response {
+    problem_response_with_form(visit, problem, retry_form(problem))
 }
 
 /// The form for another attempt, with what was typed.
@@ -412,7 +421,13 @@ fn retry_form(problem: &Problem) -> Option<RegistrationForm> {
             error: Some(to_sentence(&reason.to_string())),
             ..RegistrationForm::default()
         }),
-        Problem::Taken { name, .. } => Some(RegistrationForm::prefilled(name)),
+        Problem::Taken { name, .. } | Problem::Blocked { name } => {
+            Some(RegistrationForm::prefilled(name))
+        }
+        Problem::Closed { name, submission } => Some(RegistrationForm {
+            submission: Some(*submission),
+            ..RegistrationForm::prefilled(name)
+        }),
         Problem::Store { registration, .. } => {
             registration
                 .as_deref()
@@ -426,18 +441,22 @@ fn retry_form(problem: &Problem) -> Option<RegistrationForm> {
 }
 
 fn problem_response_with_form(
-    app: &App,
+    visit: &Visit,
     problem: &Problem,
     form: Option<RegistrationForm>,
 ) -> Response {
     let (status, _) = problem.status_and_code();
-    let layout = app.page_layout();
+    let layout = visit.page_layout();
 
     let mut response = if let Problem::Store { error, .. } = problem
         && error.is_outage()
     {
         let limit_message = match error {
-            StoreError::Exhausted(message) => Some(message.as_str()),
+            StoreError::Exhausted(message) if visit.app.is_public => {
+                tracing::warn!(reason = message, "the store has reached a limit");
+                Some("it is full or busy".to_owned())
+            }
+            StoreError::Exhausted(message) => Some(message.clone()),
             _ => None,
         };
         let submission = form.as_ref().and_then(|form| form.submission);
@@ -451,9 +470,9 @@ fn problem_response_with_form(
             },
         )
     } else {
-        let (title, text) = title_and_text(problem);
+        let (title, text) = title_and_text(problem, visit.app.is_public);
         let existing = match problem {
-            Problem::Taken { existing, .. } => Some(app.entry_row((**existing).clone())),
+            Problem::Taken { existing, .. } => Some(visit.entry_row((**existing).clone())),
             _ => None,
         };
         let page = ProblemPage {
@@ -475,13 +494,26 @@ fn problem_response_with_form(
 }
 
 /// Title and text of a problem's page.
-fn title_and_text(problem: &Problem) -> (String, String) {
-    let with_message = |title: &str| (title.to_owned(), to_sentence(&problem.to_string()));
+fn title_and_text(problem: &Problem, is_public: bool) -> (String, String) {
+    let with_message = |title: &str| (title.to_owned(), to_sentence(&problem.message(is_public)));
     match problem {
         // These two pages need no text, because they show the field's error or the existing entry.
         Problem::InvalidName { .. } => ("Invalid name".to_owned(), String::new()),
         Problem::Taken { name, .. } => {
             (format!("“{}” is taken", name.display_name()), String::new())
+        }
+        Problem::Blocked { name } => (
+            format!("“{}” is not available", name.display_name()),
+            "This site does not accept this name. Try another one.".to_owned(),
+        ),
+        Problem::Closed { submission, .. } => {
+            let outcome = if submission.may_be_stored {
+                "Your name is not in it now. If an earlier attempt is still on its way, it may yet appear."
+            } else {
+                "Your name was not stored."
+            };
+            let text = format!("The list is full. {outcome}");
+            ("Registration is closed".to_owned(), text)
         }
         Problem::Store {
             error: StoreError::Refused(_),

@@ -2,13 +2,12 @@
 //! well as for the JSON API.
 
 use crate::body::BodyError;
-use crate::entry::Entry;
-use crate::keys::BadCursor;
-use crate::name::{Name, NameError};
+use crate::cursor::BadCursor;
 use crate::registry::StoreError;
 use crate::submission::Submission;
 use crate::urls::FormError;
 use http::StatusCode;
+use kv_names::internals::{Entry, Name, NameError};
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +27,20 @@ pub(crate) enum Problem {
         name: Name,
         /// The existing entry.
         existing: Box<Entry>,
+    },
+    /// An operator has blocked the name.
+    #[error("this name cannot be registered")]
+    Blocked {
+        /// The requested name.
+        name: Name,
+    },
+    /// The number of names has reached its limit.
+    #[error("registration is closed, because the list is full")]
+    Closed {
+        /// The requested name.
+        name: Name,
+        /// Says whether an earlier attempt may still store the name.
+        submission: Submission,
     },
     /// The name is not registered.
     #[error("this name is not registered")]
@@ -117,6 +130,8 @@ impl Problem {
             Problem::BadCursor(_) => (StatusCode::BAD_REQUEST, "bad_cursor"),
             Problem::Body(BodyError::Broken) => (StatusCode::BAD_REQUEST, "body_broken"),
             Problem::CrossSite => (StatusCode::FORBIDDEN, "cross_site"),
+            Problem::Blocked { .. } => (StatusCode::FORBIDDEN, "blocked"),
+            Problem::Closed { .. } => (StatusCode::FORBIDDEN, "closed"),
             Problem::NotRegistered => (StatusCode::NOT_FOUND, "not_registered"),
             Problem::NoSuchPage => (StatusCode::NOT_FOUND, "no_such_page"),
             Problem::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
@@ -148,6 +163,21 @@ impl Problem {
                 error: StoreError::OutcomeUnknown(_),
                 ..
             } => (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown"),
+        }
+    }
+
+    /// The text for the client. The store's own messages can name keys, users and an operator's
+    /// commands, so a public site only logs them.
+    pub(crate) fn message(&self, is_public: bool) -> String {
+        match self {
+            Problem::Store {
+                error: StoreError::Refused(reason) | StoreError::Exhausted(reason),
+                ..
+            } if is_public => {
+                tracing::warn!(reason, "the store rejected a request");
+                "the store rejected the request; nothing was stored".to_owned()
+            }
+            _ => self.to_string(),
         }
     }
 

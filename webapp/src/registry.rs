@@ -11,10 +11,9 @@
 //! taken, the random id in its entry shows whether an earlier attempt or another visitor won. Only
 //! an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
-use crate::entry::{BadEntry, Entry, StoredEntry};
-use crate::keys::{BY_NAME, name_key};
-use crate::name::Name;
+use bytes::Bytes;
 use kv_client::{Client, Code, Error};
+use kv_names::internals::{BY_NAME, BadEntry, Entry, Name, StoredEntry, blocked_key, name_key};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -48,6 +47,8 @@ pub(crate) enum Registration {
     },
     /// The name is taken, by this entry.
     Taken(Entry),
+    /// An operator has blocked the name.
+    Blocked,
 }
 
 /// Errors of the registry.
@@ -147,7 +148,7 @@ impl Registry {
                 Ok(registration) => return Ok(registration),
                 Err(StoreError::Corrupt(error)) => return Err(error),
                 Err(StoreError::Refused(_) | StoreError::Exhausted(_)) => {
-                    if let Some(registration) = self.read_outcome(name, submitted).await {
+                    if let Ok(Some(registration)) = self.read_outcome(name, submitted).await {
                         return Ok(registration);
                     }
                 }
@@ -159,15 +160,18 @@ impl Registry {
     }
 
     /// Reads the name's entry to learn the outcome of an earlier attempt, which works even if the
-    /// store has become full. `None` if there is no entry, or if the read fails.
+    /// store has become full. `None` if there is no entry.
+    ///
+    /// # Errors
+    /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
     pub(crate) async fn read_outcome(
         &self,
         name: &Name,
         submitted: &StoredEntry,
-    ) -> Option<Registration> {
-        let existing = self.get_stored_entry(name).await.ok()??;
+    ) -> Result<Option<Registration>, StoreError> {
+        let existing = self.get_stored_entry(name).await?;
         let node_id = None;
-        Some(classify_existing_entry(submitted, existing, node_id))
+        Ok(existing.map(|existing| classify_existing_entry(submitted, existing, node_id)))
     }
 
     /// The name of a storage node, or its ID in hexadecimal if the name is not available.
@@ -189,6 +193,18 @@ impl Registry {
             .get_stored_entry(name)
             .await?
             .map(|stored| stored.entry))
+    }
+
+    /// Whether an operator has blocked a name.
+    ///
+    /// # Errors
+    /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
+    pub(crate) async fn is_blocked(&self, name: &Name) -> Result<bool, StoreError> {
+        let request = RangeRequest {
+            key: blocked_key(name.display_name()).into(),
+            ..RangeRequest::default()
+        };
+        Ok(!self.range(request).await?.kvs.is_empty())
     }
 
     async fn get_stored_entry(&self, name: &Name) -> Result<Option<StoredEntry>, StoreError> {
@@ -256,6 +272,11 @@ impl Registry {
     }
 }
 
+/// The first key after `key`.
+pub(crate) fn key_after(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
+
 fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
     match op.response {
         Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
@@ -263,18 +284,18 @@ fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
     }
 }
 
-/// The transaction that registers a name: if there is no entry, it writes one and adds it to both
-/// indexes; otherwise it reads the existing one.
+/// The transaction that registers a name: if there is no entry and no block, it writes the entry
+/// and adds it to both indexes; otherwise it reads the existing entry.
 fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
     let key = name_key(name.display_name());
-    let value = bytes::Bytes::from(submitted.encode());
+    let value = Bytes::from(submitted.encode());
     // The entry's place in the list of names, which is ordered by time.
     let position = submitted.position();
 
     let op = |request| RequestOp {
         request: Some(request),
     };
-    let put = |key: String, value: bytes::Bytes| {
+    let put = |key: String, value: Bytes| {
         op(Op::RequestPut(PutRequest {
             key: key.into(),
             value,
@@ -282,18 +303,23 @@ fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
         }))
     };
 
+    let is_absent = |key: String| Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Create as i32,
+        key: key.into(),
+        target_union: Some(TargetUnion::CreateRevision(0)),
+        ..Compare::default()
+    };
+
     TxnRequest {
-        compare: vec![Compare {
-            result: CompareResult::Equal as i32,
-            target: CompareTarget::Create as i32,
-            key: key.clone().into(),
-            target_union: Some(TargetUnion::CreateRevision(0)),
-            ..Compare::default()
-        }],
+        compare: vec![
+            is_absent(key.clone()),
+            is_absent(blocked_key(name.display_name())),
+        ],
         success: vec![
             put(key.clone(), value.clone()),
             put(position.newest_first_key(), value),
-            put(position.oldest_first_key(), bytes::Bytes::new()),
+            put(position.oldest_first_key(), Bytes::new()),
         ],
         failure: vec![op(Op::RequestRange(RangeRequest {
             key: key.into(),
@@ -320,12 +346,10 @@ fn parse_txn_response(
         .into_iter()
         .next()
         .and_then(first_key_value);
-    // The comparison failed, so there must be an entry. Otherwise the store is faulty.
-    let existing = existing.ok_or_else(|| {
-        StoreError::Refused(
-            "the store reported that the name is taken, but returned no entry".to_owned(),
-        )
-    })?;
+    // A comparison has failed. Without an entry, it must be the one for the block.
+    let Some(existing) = existing else {
+        return Ok(Registration::Blocked);
+    };
     Ok(classify_existing_entry(
         submitted,
         StoredEntry::decode(&existing.value)?,

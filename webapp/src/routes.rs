@@ -2,9 +2,9 @@
 
 use crate::app::App;
 use crate::problem::Problem;
+use crate::visit::Visit;
 use crate::{api, assets, events, health, middleware, pages};
 use axum::Router;
-use axum::extract::State;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::get;
@@ -46,21 +46,12 @@ impl App {
             .layer(from_fn(middleware::set_security_headers))
             .with_state(app)
     }
-
-    /// Responds with a problem: as JSON below `/api`, otherwise as a page.
-    pub(crate) fn problem_response(&self, uri: &Uri, problem: &Problem) -> Response {
-        if uri.path() == "/api" || uri.path().starts_with("/api/") {
-            api::problem_response(problem)
-        } else {
-            pages::problem_response(self, problem)
-        }
-    }
 }
 
-async fn no_such_page(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    app.problem_response(&uri, &Problem::NoSuchPage)
+async fn no_such_page(visit: Visit, uri: Uri) -> Response {
+    visit.problem_response(&uri, &Problem::NoSuchPage)
 }
 
-async fn method_not_allowed(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    app.problem_response(&uri, &Problem::MethodNotAllowed)
+async fn method_not_allowed(visit: Visit, uri: Uri) -> Response {
+    visit.problem_response(&uri, &Problem::MethodNotAllowed)
 }

@@ -8,11 +8,10 @@
 //! A comparison key is the normalized form of a name, under which it is stored. A *spelling* is a
 //! beginning of such a key that equals the query apart from accents, such as `josé` for `jose`.
 
-use crate::entry::{Entry, StoredEntry};
-use crate::keys::{BY_NAME, key_after, name_key, prefix_end};
-use crate::name::Name;
-use crate::registry::{Registry, StoreError};
+use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
+use kv_client::prefix_end;
+use kv_names::internals::{BY_NAME, Entry, Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use unicode_normalization::char::decompose_canonical;
@@ -26,6 +25,8 @@ const CANDIDATES_MAX: usize = 4096;
 pub(crate) struct SearchResults {
     /// The entry of the name that equals the query.
     pub exact: Option<Entry>,
+    /// Whether the name that equals the query cannot be registered.
+    pub is_blocked: bool,
     /// The first of the other matching names, in alphabetical order.
     pub others: Vec<Entry>,
     pub has_more: bool,
@@ -52,6 +53,7 @@ pub(crate) async fn search(
         .first()
         .map(|kv| StoredEntry::decode(&kv.value))
         .transpose()?;
+    let is_blocked = exact.is_none() && registry.is_blocked(prefix).await?;
 
     // One match beyond the limit shows whether there are more.
     let mut search = PrefixSearch::new(prefix.key(), limit + 1);
@@ -64,7 +66,7 @@ pub(crate) async fn search(
     while let Some(key) = next_key {
         let request = RangeRequest {
             key,
-            range_end: prefix_end(BY_NAME).into(),
+            range_end: prefix_end(BY_NAME.as_bytes()),
             limit: i64::try_from(limit + 1).unwrap_or(i64::MAX),
             ..RangeRequest::default()
         };
@@ -82,6 +84,7 @@ pub(crate) async fn search(
     matches.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
     Ok(SearchResults {
         exact: exact.map(|stored| stored.entry),
+        is_blocked,
         has_more: matches.len() > limit,
         others: matches
             .into_iter()
@@ -151,7 +154,7 @@ impl<'a> PrefixSearch<'a> {
             Some(PrefixComparison::Match(spelling))
                 if self.current_spelling_matches >= self.limit_per_spelling =>
             {
-                kv_client::prefix_end(format!("{BY_NAME}{spelling}").as_bytes())
+                prefix_end(format!("{BY_NAME}{spelling}").as_bytes())
             }
             // Skip to the next character that could match at the position of the mismatch.
             Some(PrefixComparison::Mismatch {

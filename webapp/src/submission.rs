@@ -5,8 +5,8 @@
 //! `unsure` says that an earlier request may have stored the name. Instances of earlier releases
 //! ignore the query, whereas they would reject a hidden field.
 
-use crate::name::Name;
 use crate::urls::parse_form;
+use kv_names::internals::Name;
 
 /// One submission of the registration form, including all requests that retry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! Most form parsers replace invalid UTF-8 with U+FFFD. Here it is an error, because the stored
 //! name must be the one that was sent.
 
-use crate::name::Name;
+use kv_names::internals::Name;
 use std::fmt::Write;
 
 /// Why a query or a form is invalid. The message is for the client.

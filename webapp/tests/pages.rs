@@ -666,3 +666,26 @@ fn stylesheet_href(page: &str) -> String {
         .expect("a page of this app");
     href[..href.find('"').expect("a page of this app")].to_owned()
 }
+
+#[tokio::test]
+async fn every_address_begins_with_the_prefix_of_a_proxy() {
+    let (_store, app) = start_store_and_app().await;
+    let behind_proxy = |method, path| {
+        app.request(method, path)
+            .header("x-forwarded-prefix", "/guests/")
+    };
+    for number in 0..=PAGE_LEN {
+        let form = behind_proxy(Method::POST, "/names").form(&[("name", format!("n{number}"))]);
+        let response = form.send().await.unwrap();
+        assert!(header(&response, "location").starts_with("/guests/?registered=n"));
+    }
+
+    let redirect = behind_proxy(Method::GET, "/names?name=n1").send().await;
+    assert_eq!(header(&redirect.unwrap(), "location"), "/guests/names/n1");
+    for path in ["/?registered=n1", "/names/n", "/names/n1", "/no/such/page"] {
+        let (_, page) = read_text(behind_proxy(Method::GET, path).send().await.unwrap()).await;
+        let paths = page.matches("=\"/").count();
+        assert!(paths > 5, "{page}");
+        assert_eq!(page.matches("=\"/guests").count(), paths, "{page}");
+    }
+}

@@ -1,1 +1,18 @@
-//! Names.
+//! Registered names: which are valid and which are equal, and how they are stored. The web app and
+//! `kv-client names` share these rules, so that both find the same keys for a name.
+
+mod entry;
+mod keys;
+mod name;
+mod scripts;
+
+/// For the web app and the command line. Not part of the public interface.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::entry::{BadEntry, Entry, StoredEntry, rfc3339};
+    pub use crate::keys::{
+        BLOCKED, BY_NAME, BY_TIME, BY_TIME_ASC, NAMES, Position, blocked_key, name_key,
+    };
+    pub use crate::name::{Name, NameError, comparison_key};
+    pub use crate::scripts::check_scripts;
+}

@@ -73,9 +73,9 @@ fn start_balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
     Process::start("balancer", cluster.dir(), args)
 }
 
-fn start_web_app(ports: Ports, index: u16, dir: &Path) -> Process {
+fn start_web_app(ports: Ports, index: u16, dir: &Path, flags: &[&str]) -> Process {
     let name = format!("web{}", index + 1);
-    let args = command_arguments(
+    let mut args = command_arguments(
         "web",
         &[
             ("--listen", format!("127.0.0.1:{}", ports.web(index))),
@@ -85,6 +85,7 @@ fn start_web_app(ports: Ports, index: u16, dir: &Path) -> Process {
             ("--advertise", url(ports.web(index))),
         ],
     );
+    args.extend(flags.iter().map(ToString::to_string));
     Process::start(&name, dir, args)
 }
 
@@ -98,16 +99,27 @@ impl System {
 
     /// Like [`System::start`], with other flags for the balancer.
     pub async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
-        let mut cluster = Launcher::new(nodes).prepare();
+        System::start_with_flags(nodes, &[], flags, &[]).await
+    }
+
+    /// Like [`System::start`], with flags for each kind of server.
+    pub async fn start_with_flags(
+        nodes: usize,
+        node_flags: &[&str],
+        balancer_flags: &[&str],
+        web_flags: &[&str],
+    ) -> System {
+        let launcher = Launcher::new(nodes).flags(node_flags.iter().copied());
+        let mut cluster = launcher.prepare();
         cluster.start_all();
 
         let ports = Ports {
             first: reserve_ports(Ports::COUNT),
         };
         let mut system = System {
-            balancer: start_balancer(ports, &cluster, flags),
+            balancer: start_balancer(ports, &cluster, balancer_flags),
             web: (0..2)
-                .map(|index| start_web_app(ports, index, cluster.dir()))
+                .map(|index| start_web_app(ports, index, cluster.dir(), web_flags))
                 .collect(),
             ports,
             client: cluster.client(),

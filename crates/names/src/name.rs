@@ -11,7 +11,7 @@
 //!   for each run of white space. So `Straße`, `STRASSE` and `ｓｔｒａｓｓｅ` are equal, and a zero-width
 //!   joiner does not create a second `Ann`.
 //!
-//! A name has 1 to [`CHARS_MAX`] Unicode scalar values, counted after normalization and trimming.
+//! A name has 1 to `CHARS_MAX` Unicode scalar values, counted after normalization and trimming.
 //! Not allowed are:
 //!
 //! - control characters, line and paragraph separators;
@@ -25,39 +25,40 @@
 //!   a combining mark, which would be drawn on the preceding text;
 //! - `.` and `..`, because no URL can refer to them: clients resolve them as path segments.
 //!
-//! Names that look alike in different scripts (Latin `a`, Cyrillic `а`) are different names.
+//! Names that look alike in different scripts (Latin `a`, Cyrillic `а`) are different names. A
+//! public site rejects words that mix them, see `scripts.rs`.
 
 use caseless::Caseless;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
 /// Maximum number of Unicode scalar values in a name, after normalization and trimming.
-pub(crate) const CHARS_MAX: usize = 64;
+const CHARS_MAX: usize = 64;
 
-/// Maximum number of bytes in a comparison key: four for each of [`CHARS_MAX`] scalars, times four
+/// Maximum number of bytes in a comparison key: four for each of `CHARS_MAX` scalars, times four
 /// for compatibility characters that stand for several letters.
-pub(crate) const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
+const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
 
 /// A valid name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Name {
+pub struct Name {
     display_name: String,
     key: String,
 }
 
 /// Why a text is not a valid name. The message is for the user who typed it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NameError {
+pub enum NameError {
     /// Nothing is left after trimming.
     #[error("a name needs at least one character")]
     Empty,
-    /// More than [`CHARS_MAX`] scalars.
+    /// More than `CHARS_MAX` scalars.
     #[error("a name has at most {CHARS_MAX} characters, this one has {chars}")]
     TooLong {
         /// How many scalars it has.
         chars: usize,
     },
-    /// The name's comparison key would be longer than [`KEY_BYTES_MAX`] bytes.
+    /// The name's comparison key would be longer than `KEY_BYTES_MAX` bytes.
     #[error("this name is too long once its compatibility characters are expanded")]
     ExpandsTooFar,
     /// The name contains a forbidden character.
@@ -79,6 +80,15 @@ pub(crate) enum NameError {
     /// `.` or `..`.
     #[error("\".\" and \"..\" cannot be names, because no web address can contain them")]
     DotSegment,
+    /// Only a public site rejects this.
+    #[error(
+        "“{word}” mixes scripts whose letters look alike, such as Latin and Cyrillic; \
+         type the word again with one keyboard layout"
+    )]
+    MixedScripts {
+        /// The first word that does.
+        word: String,
+    },
 }
 
 impl Name {
@@ -86,7 +96,7 @@ impl Name {
     ///
     /// # Errors
     /// [`NameError`], which says which rule of this module the text violates.
-    pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
+    pub fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
         // White space is trimmed here, but invisible characters at the ends are still present.
         let with_invisible_ends = normalised.trim_matches(is_blank);
@@ -148,12 +158,12 @@ impl Name {
     }
 
     /// The text to show.
-    pub(crate) fn display_name(&self) -> &str {
+    pub fn display_name(&self) -> &str {
         &self.display_name
     }
 
-    /// The text to compare; at most [`KEY_BYTES_MAX`] bytes.
-    pub(crate) fn key(&self) -> &str {
+    /// The text to compare; at most `KEY_BYTES_MAX` bytes.
+    pub fn key(&self) -> &str {
         &self.key
     }
 }
@@ -203,7 +213,7 @@ fn is_shaped_by_joiners(c: char) -> bool {
 }
 
 /// Computes the key that is compared; see the module documentation.
-pub(crate) fn comparison_key(text: &str) -> String {
+pub fn comparison_key(text: &str) -> String {
     // Unicode defines compatibility caseless matching as this sequence, with case folding twice.
     let folded: String = text
         .chars()
@@ -232,7 +242,7 @@ fn is_blank(c: char) -> bool {
 
 /// Invisible characters that are needed for spelling. They are kept in the name, but ignored in
 /// comparisons.
-fn is_joiner_or_selector(c: char) -> bool {
+pub(crate) fn is_joiner_or_selector(c: char) -> bool {
     matches!(c,
         '\u{034F}'                      // combining grapheme joiner
         | '\u{180B}'..='\u{180D}' | '\u{180F}' // Mongolian variation selectors

@@ -1,15 +1,14 @@
 //! A registered name, in its stored and its public form.
 
-use crate::clock::rfc3339;
 use crate::keys::{Position, name_key};
 use crate::name::Name;
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, SecondsFormat, Utc};
 use kv_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// A registered name, as returned by the JSON API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// The name as its owner typed it.
     pub name: String,
     /// When the web host registered it, in whole milliseconds. RFC 3339 in JSON.
@@ -22,7 +21,7 @@ pub(crate) struct Entry {
 /// An entry as it is stored, with the random id of its registration. After a lost response, the web
 /// app recognizes its own entry by this id. The id is not public.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StoredEntry {
+pub struct StoredEntry {
     /// The public part.
     pub entry: Entry,
     /// The registration's id.
@@ -32,7 +31,7 @@ pub(crate) struct StoredEntry {
 /// The stored bytes are not an entry.
 #[derive(Debug, thiserror::Error)]
 #[error("a stored entry cannot be read: {0}")]
-pub(crate) struct BadEntry(String);
+pub struct BadEntry(String);
 
 /// The stored form as JSON. Unknown fields are ignored, because a newer version may have written
 /// them.
@@ -47,7 +46,7 @@ struct StoredJson {
 impl StoredEntry {
     /// Creates the entry of a new registration. `now` is truncated to milliseconds, and times
     /// before 1970 become 1970.
-    pub(crate) fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
+    pub fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
         let unix_ms = now.timestamp_millis().max(0);
         let registered_at =
             DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
@@ -60,7 +59,7 @@ impl StoredEntry {
     }
 
     /// The entry's position in the list, which is ordered by time.
-    pub(crate) fn position(&self) -> Position {
+    pub fn position(&self) -> Position {
         let unix_ms = u64::try_from(self.entry.registered_at.timestamp_millis()).unwrap_or(0);
         Position {
             unix_ms,
@@ -68,8 +67,14 @@ impl StoredEntry {
         }
     }
 
+    /// The keys of this entry's rows in the two indexes.
+    pub fn row_keys(&self) -> [String; 2] {
+        let position = self.position();
+        [position.newest_first_key(), position.oldest_first_key()]
+    }
+
     /// The bytes to store.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let record = StoredJson {
             name: self.entry.name.clone(),
             registered_at: rfc3339(self.entry.registered_at),
@@ -81,7 +86,7 @@ impl StoredEntry {
 
     /// Decodes the value of a name's primary key, which is under `names/by-name/`. `None` if the
     /// value is not an entry, or is the entry of another name.
-    pub(crate) fn from_primary_kv(kv: &KeyValue) -> Option<StoredEntry> {
+    pub fn from_primary_kv(kv: &KeyValue) -> Option<StoredEntry> {
         let stored = StoredEntry::decode(&kv.value).ok()?;
         (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)
     }
@@ -90,7 +95,7 @@ impl StoredEntry {
     ///
     /// # Errors
     /// [`BadEntry`] if they were not written by this app.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
+    pub fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
         let record: StoredJson =
             serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
         let registered_at = DateTime::parse_from_rfc3339(&record.registered_at)
@@ -108,6 +113,12 @@ impl StoredEntry {
             id,
         })
     }
+}
+
+/// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
+pub fn rfc3339(time: DateTime<Utc>) -> String {
+    let use_z_suffix = true;
+    time.to_rfc3339_opts(SecondsFormat::Millis, use_z_suffix)
 }
 
 fn as_rfc3339<S: Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
