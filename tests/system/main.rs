@@ -42,11 +42,13 @@ mod limits;
 // Live updates of open web pages.
 mod live;
 mod migrate;
+mod names;
 mod no_quorum;
 mod observe;
 mod operating;
 mod procedures;
 mod protocols;
+mod public_site;
 mod quotas;
 mod registration;
 mod restarts;

@@ -24,6 +24,7 @@ use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
 use super::member_ref::MemberRef;
 use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
+use super::names::NamesCommand;
 use super::quota::QuotaCommand;
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
@@ -156,6 +157,9 @@ pub(crate) enum Action {
     /// Limit the bytes and keys under a prefix
     #[command(subcommand)]
     Quota(QuotaCommand),
+    /// List, export, remove and block the names of the web form
+    #[command(subcommand)]
+    Names(NamesCommand),
     /// Add, change and delete users
     #[command(subcommand)]
     User(UserCommand),

@@ -10,7 +10,7 @@ use clap::Command;
 /// and `kv-client`; commands that a program does not have are skipped.
 const GROUPS: [(&str, &str); 9] = [
     ("Servers", "demo node balancer web announce services"),
-    ("Keys", "get put edit ls del txn watch"),
+    ("Keys", "get put edit ls del txn watch names"),
     ("History", "history undo revert compact"),
     ("Leases and locks", "lease lock elect"),
     (

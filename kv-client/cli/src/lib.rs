@@ -44,6 +44,7 @@ mod lock;
 mod member_ref;
 mod members;
 mod migrate;
+mod names;
 mod output;
 mod overview;
 mod parse;

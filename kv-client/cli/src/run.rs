@@ -9,7 +9,8 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use futures::future::LocalBoxFuture;
-use kv_client::{Client, Error};
+use kv_client::{Client, Error, prefix_end};
+use kv_names::internals::NAMES;
 use kv_process::errln;
 use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request, internals::ErrorCode};
 use tracing::level_filters::LevelFilter;
@@ -27,7 +28,9 @@ use super::{
     hint_command::HintCommandBuilder,
     lease::{LeaseAction, LeaseCommand},
     members::MemberCommand,
-    migrate, output,
+    migrate,
+    names::NamesCommand,
+    output,
     permissions::RequiredPermissions,
     program::CLIENT_PROGRAM,
     ranges::key_bounds,
@@ -178,6 +181,13 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
         }
         Action::Rewrite(_) => {
             return Some("this needs read permission for all affected keys, and write permission for those that change".to_owned());
+        }
+        Action::Names(command) => {
+            let access = match command {
+                NamesCommand::List(_) | NamesCommand::Export(_) => Type::Read,
+                _ => Type::Readwrite,
+            };
+            RequiredPermissions::for_keys(access, NAMES.into(), prefix_end(NAMES.as_bytes()))
         }
         Action::Txn(_) | Action::Bench(_) | Action::Check(_) => return None,
         _ => {
@@ -341,6 +351,7 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
         Action::Defrag(args) => session.defrag(*args).await,
         Action::Alarm(command) => session.alarm(*command).await,
         Action::Quota(command) => Box::pin(session.run_quota_command(command)).await,
+        Action::Names(command) => Box::pin(session.run_names_command(command)).await,
         Action::User(command) => session.run_user_command(command).await,
         Action::Role(command) => session.run_role_command(command).await,
         Action::Auth(command) => session.run_auth_command(*command).await,

@@ -40,3 +40,14 @@ pub(crate) fn parse(text: &str) -> Result<When, String> {
         when => Ok(when),
     }
 }
+
+/// Reads a time, but not a revision, as milliseconds since 1970.
+pub(crate) fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
+    let use_local_zone = true;
+    let reason = match time::When::read(text, use_local_zone).map(|when| when.unix_ms(now_ms)) {
+        Ok(Some(unix_ms)) => return Ok(unix_ms),
+        Ok(None) => "a number needs a unit, as in 10m".to_owned(),
+        Err(reason) => reason,
+    };
+    Err(format!("{reason}\n\n{TIME_FORMATS_HELP}"))
+}

@@ -72,6 +72,15 @@ const MAINTENANCE_COMMANDS: Commands<'static> = &[
     ("quota set", "jobs/ --bytes 1MiB --keys 10"),
     ("quota list", ""),
     ("quota remove", "jobs/"),
+    (
+        "put",
+        r#"names/by-name/ada '{"name":"Ada","registered_at":"2026-03-01T00:00:00Z","host":"a","id":"1"}'"#,
+    ),
+    ("names list", ""),
+    ("names export", ""),
+    ("names remove", "ada"),
+    ("names block", "ada"),
+    ("names unblock", "ada"),
 ];
 const AUTH_COMMANDS: Commands<'static> = &[
     ("user add", "root:secret"),

@@ -19,11 +19,11 @@ use kv_proto::{
     rewrite::{Change, Data, Report},
 };
 
-pub(crate) use self::args::RewriteCommand;
 use self::{
     args::RevertArgs,
     job::{ConflictPolicy, RewriteJob},
 };
+pub(crate) use self::{args::RewriteCommand, parts::key_progress_bar};
 use crate::{
     all_keys::warn_of_empty_prefix,
     commands::{CommandResult, Session},

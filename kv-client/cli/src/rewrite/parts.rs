@@ -345,7 +345,7 @@ fn partial_failure(
 }
 
 /// A progress bar that is hidden unless standard error is a terminal.
-pub(super) fn key_progress_bar(template: &str, key_count: usize) -> ProgressBar {
+pub(crate) fn key_progress_bar(template: &str, key_count: usize) -> ProgressBar {
     match ProgressStyle::with_template(template) {
         Ok(style) if std::io::stderr().is_terminal() => ProgressBar::new(key_count as u64)
             .with_style(style)

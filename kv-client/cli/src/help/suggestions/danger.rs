@@ -5,7 +5,8 @@ const SAFE_COMMANDS: &str = "\
     get, ls, edit, watch, history, export, lock, elect, status, top, health, services, repl, completion, \
     version, demo, node, balancer, web, announce, certs, alarm list, archive list, archive verify, \
     auth status, cluster autopilot, endpoint hashkv, endpoint health, endpoint status, lease grant, \
-    lease keep-alive, lease list, lease timetolive, member list, role add, role get, role list, \
+    lease keep-alive, lease list, lease timetolive, member list, names export, names list, \
+    role add, role get, role list, \
     quota list, snapshot save, snapshot status, user add, user get, user list";
 
 /// Words that mark a flag as one that overrides a safeguard.
