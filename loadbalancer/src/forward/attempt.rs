@@ -4,7 +4,7 @@
 //! is *concurrent*: it answers them even during slow requests.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use h2::Reason;
@@ -12,6 +12,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
+use kv_proto::internals::hold::time_left;
 use kv_proto::internals::retry::{is_open_ended, method_of_path, retry_rule};
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +20,7 @@ use super::hold::CallHold;
 use super::streams;
 use crate::backend::{Backend, Kind};
 use crate::body::BodySource;
+use crate::budget::RetryBudget;
 use crate::client_info::ClientInfo;
 use crate::error_response::ErrorFormat;
 use crate::headers::{self, ForwardedRequest};
@@ -50,11 +52,12 @@ pub(crate) struct ClientRequest<'a> {
     pub hold: Option<CallHold>,
     /// The service's own timeout for the head of the response. If `None`, the balancer's applies.
     response_timeout: Option<Duration>,
+    retry_budget: &'a RetryBudget,
 }
 
 impl<'a> ClientRequest<'a> {
     pub(crate) fn new(
-        pool: &Pool,
+        pool: &'a Pool,
         parts: &'a Parts,
         client: &'a ClientInfo,
         replay_buffer: &'a ReplayBuffer,
@@ -95,6 +98,7 @@ impl<'a> ClientRequest<'a> {
             hold: rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers)),
             may_have_executed_before_reconnect: false,
             response_timeout: pool.response_timeout(),
+            retry_budget: &pool.retry_budget,
         }
     }
 
@@ -174,6 +178,14 @@ impl<'a> ClientRequest<'a> {
                 Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,
                 // An idle connection ended after the request was sent, so it may have been read.
                 Err(UpstreamError::Stale(_)) => self.is_idempotent,
+                // A gRPC server counts a cancelled call against its connection's limit on streams
+                // until the handler has ended, so it can refuse a stream that HTTP/2 allows. The
+                // budget spares a server that refuses everything a new connection for each call.
+                Err(UpstreamError::NotExecuted(_)) => {
+                    backend.dial.protocol == Protocol::Grpc
+                        && reuse != ReusePolicy::Never
+                        && self.retry_budget.try_withdraw()
+                }
                 _ => false,
             };
             if !is_repeatable || reuse == ReusePolicy::Never {
@@ -253,6 +265,14 @@ impl<'a> ClientRequest<'a> {
         Ok(response.map(|body| BodySource::Http1(body, Some(connection))))
     }
 
+    /// The deadline of a gRPC call that is sent to a service now. `None` for calls to nodes.
+    fn service_call_deadline(&self, backend: &Backend) -> Option<Instant> {
+        match backend.kind {
+            Kind::Web => Instant::now().checked_add(time_left(&self.parts.headers)?),
+            Kind::Node => None,
+        }
+    }
+
     async fn send_http2(
         &self,
         backend: &Backend,
@@ -284,14 +304,18 @@ impl<'a> ClientRequest<'a> {
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have
             // deadlines of their own.
+            let deadline = self.service_call_deadline(backend);
             return match pending_response.await {
                 // A service cancels a call at its deadline. Pass that on as a cancellation, so that
                 // the client can tell it from a lost connection.
                 Err(UpstreamError::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
-                    let mut response = Response::new(BodySource::Cancelled);
-                    let grpc = HeaderValue::from_static("application/grpc");
-                    response.headers_mut().insert(CONTENT_TYPE, grpc);
-                    Ok(response)
+                    Ok(cancelled_response())
+                }
+                // A service that is retiring the connection closes it instead, with its last call.
+                Err(UpstreamError::Broken(_))
+                    if deadline.is_some_and(|at| at <= Instant::now()) =>
+                {
+                    Ok(cancelled_response())
                 }
                 result => Ok(result?.map(BodySource::Grpc)),
             };
@@ -313,4 +337,12 @@ impl<'a> ClientRequest<'a> {
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
         Ok(response.map(|body| BodySource::Http2(body, length)))
     }
+}
+
+/// A gRPC response whose body cancels the client's call.
+fn cancelled_response() -> Response<BodySource> {
+    let mut response = Response::new(BodySource::Cancelled);
+    let grpc = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(CONTENT_TYPE, grpc);
+    response
 }

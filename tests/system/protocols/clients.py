@@ -132,12 +132,23 @@ def paused_streams_delay_no_others():
 
     for stream in paused:
         stream.cancel()
+    # Until the balancer has seen the cancellations, the calls count towards this client's share.
+    wait_for_metric("backend_in_flight", 0)
+
+
+def cancelled_calls_that_a_server_still_counts_fail_no_others():
+    # A server refuses new streams on a connection with four lingering calls, although HTTP/2
+    # allows them. These calls are enough to fill all connections to both servers.
+    for _ in range(40):
+        stream = channel.unary_stream("/test.Rpc/Linger")(b"", timeout=TIMEOUT_SECONDS)
+        next(stream)
+        stream.cancel()
 
 
 def a_deadline_is_reported_as_such():
     calls = [channel.unary_unary("/test.Rpc/Hang").future(b"", timeout=0.3) for _ in range(20)]
     codes = {call.code() for call in calls}
-    assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}, codes
+    assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}, {call.details() for call in calls}
 
 
 def a_call_to_a_plain_service_is_told_the_cause():
@@ -190,6 +201,7 @@ for check in [
     the_response_timeout_applies_to_http2_but_not_to_grpc,
     calls_of_one_connection_are_balanced_and_survive_goaway,
     paused_streams_delay_no_others,
+    cancelled_calls_that_a_server_still_counts_fail_no_others,
     a_deadline_is_reported_as_such,
     a_call_to_a_plain_service_is_told_the_cause,
     websockets_count_towards_the_share_of_their_client,

@@ -4,6 +4,7 @@ Usage: rpc_server.py ADDRESS
 """
 
 import asyncio
+import contextlib
 import os
 import sys
 
@@ -17,6 +18,14 @@ async def get_pid(request, context):
 
 async def hang(request, context):
     await asyncio.Event().wait()
+
+
+async def linger(request, context):
+    """Responds once, and keeps running after the client has cancelled the call."""
+    await context.write(b"")
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
 
 
 async def stream_forever(request, context):
@@ -40,6 +49,7 @@ async def main():
     methods = {
         "Who": grpc.unary_unary_rpc_method_handler(get_pid),
         "Hang": grpc.unary_unary_rpc_method_handler(hang),
+        "Linger": grpc.unary_stream_rpc_method_handler(linger),
         "Flood": grpc.unary_stream_rpc_method_handler(stream_forever),
         "Echo": grpc.stream_stream_rpc_method_handler(echo),
     }
