@@ -169,7 +169,11 @@ impl Container {
 /// The host address at which a container's port is published. `None` unless the host port is fixed:
 /// if it is 0, empty or a range, Docker chooses a new one at each start.
 fn published_address(bindings: &serde_json::Value, port: u16) -> Option<SocketAddr> {
-    let binding = &bindings[format!("{port}/tcp")][0];
+    let bindings = bindings[format!("{port}/tcp")].as_array()?;
+    bindings.iter().find_map(fixed_address)
+}
+
+fn fixed_address(binding: &serde_json::Value) -> Option<SocketAddr> {
     let host_port = binding["HostPort"]
         .as_str()?
         .parse()
@@ -199,7 +203,11 @@ mod tests {
             ("127.0.0.1", "", None),
             ("127.0.0.1", "81-89", None),
         ] {
-            let bindings = serde_json::json!({ "8080/tcp": [{ "HostIp": ip, "HostPort": port }] });
+            // Without QUORATE_PUBLISH, docker-compose.yml also maps an unused port to the site.
+            let bindings = serde_json::json!({ "8080/tcp": [
+                { "HostIp": "127.0.0.1", "HostPort": "" },
+                { "HostIp": ip, "HostPort": port },
+            ] });
             let actual = published_address(&bindings, 8080).map(|address| address.to_string());
             assert_eq!(actual.as_deref(), expected, "{bindings}");
             assert_eq!(published_address(&bindings, 2379), None);
