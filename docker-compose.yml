@@ -1,12 +1,16 @@
 # The whole system on a container network: nodes, a balancer in front, and web apps. Only the balancer is published, and
-# only on localhost: QUORATE_BIND=0.0.0.0 opens it to other machines.
+# only on localhost. Keep settings in the file .env, so that they apply in every terminal:
+#
+#   QUORATE_PUBLISH=0.0.0.0:80              opens only the form, with limits for visitors; see docs/how-to/publish.md
+#   QUORATE_BIND=0.0.0.0                    opens the form, the store and the statistics, without any protection
 #
 #   docker compose up                       three nodes; prints the addresses of the form and the console once they work
-#   scripts/image && QUORATE_IMAGE=quorate:demo docker compose up    the same, without a release build
+#   scripts/compose-setup && docker compose up    the same, without a release build, and on ports that the demo leaves free
 #   docker compose scale kv-node=5          two more: they find the cluster and join it
 #   docker compose scale kv-node=3          two fewer: they leave it
 #   docker compose scale webapp=3           one more web app; the nodes stay as they are
 #   docker compose exec kv-node kv-client status    the client, in one of the nodes
+#   scripts/compose-update                  applies a new image or new settings, one container at a time
 #   docker compose stop / down / up         the data stays, in one volume for all nodes
 #   docker compose down -v                  removes everything, including the data
 #   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/start/compose.md
@@ -21,6 +25,10 @@ x-quorate: &quorate
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # Docker keeps logs forever by default, until they fill the disk.
+  logging:
+    driver: json-file
+    options: {max-size: 10m, max-file: "3"}
   # Scaling a service resets those that it depends on to the number of replicas in this file. The servers therefore
   # do not depend on each other. They can start and stop in any order.
   depends_on: [image]
@@ -83,6 +91,36 @@ services:
       QUORATE_SITE_PORT: ${QUORATE_HTTP_PORT:-8080}
       # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
       QUORATE_USER: ${QUORATE_BALANCER_USER:-}
+      QUORATE_MAX_WRITES_PER_MINUTE: ${QUORATE_MAX_WRITES_PER_MINUTE:-}
+      QUORATE_TRUSTED_PROXIES: ${QUORATE_TRUSTED_PROXIES:-}
+      # For the entrypoint below. Only Swarm expands the template.
+      PUBLISH: ${QUORATE_PUBLISH:-}
+      BIND: ${QUORATE_BIND:-127.0.0.1}
+      SITE_CERTS: ${QUORATE_SITE_CERTS:-}
+      SWARM_TASK: "{{.Task.ID}}"
+    # A shell derives the flags from the settings, because Compose 1.29 has no conditional values. An image that lacks the
+    # protections rejects these flags, whereas it would ignore their variables and serve the public without limits.
+    entrypoint:
+      - sh
+      - -c
+      - |
+        refuse() { echo "error: QUORATE_PUBLISH is for publishing only the form, but $$1" >&2; exit 2; }
+        if [ -n "$$PUBLISH" ]; then
+          case $$SWARM_TASK in *.Task.ID*) ;; *) refuse "Swarm publishes the store on all addresses." ;; esac
+          case $$BIND in
+            127.* | ::1 | "[::1]") ;;
+            "$${PUBLISH%:*}") refuse "QUORATE_BIND=$$BIND opens the store on the same address. Remove QUORATE_BIND." ;;
+            *[1-9a-fA-F]*) ;;
+            *) refuse "QUORATE_BIND=$$BIND opens the store on all addresses. Remove QUORATE_BIND." ;;
+          esac
+          set -- "$$@" --public
+        fi
+        if [ -n "$$SITE_CERTS" ]; then
+          set -- "$$@" --site-cert-file=/etc/quorate/site/fullchain.pem --site-key-file=/etc/quorate/site/privkey.pem
+          [ -z "$$PUBLISH" ] || set -- "$$@" --redirect-http=0.0.0.0:8081 "--https-port=$${PUBLISH##*:}"
+        fi
+        exec /usr/local/bin/entrypoint "$$@"
+      - sh
     command:
       - balancer
       - --listen-client=0.0.0.0:2379
@@ -94,8 +132,13 @@ services:
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_HTTP_PORT:-8080}:8080"
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_KV_PORT:-2379}:2379"
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_STATS_PORT:-8404}:8404"
+      # A mapping cannot be optional. Without their settings, these two take unused ports on localhost.
+      - "${QUORATE_PUBLISH:-127.0.0.1:}:8080"
+      - "${QUORATE_PUBLISH_REDIRECT:-127.0.0.1:}:8081"
     volumes:
       - loadbalancer-tmp:/tmp
+      # A mounted directory shows renewed files. A mounted file would keep its old content.
+      - ${QUORATE_SITE_CERTS:-no-site-certs}:/etc/quorate/site:ro
     healthcheck:
       <<: *check
       test: ["CMD", "quorate", "health", "http://127.0.0.1:8404/${QUORATE_HEALTH:-readyz}"]
@@ -104,7 +147,11 @@ services:
     <<: *quorate
     environment:
       QUORATE_USER: ${QUORATE_WEB_USER:-}
+      QUORATE_MAX_NAMES: ${QUORATE_MAX_NAMES:-}
       USE_CONTAINER_NAME: "true"
+      PUBLISH: ${QUORATE_PUBLISH:-}
+    # As for the balancer, the setting becomes a flag.
+    entrypoint: [sh, -c, 'exec /usr/local/bin/entrypoint "$$@" $${PUBLISH:+--public}', sh]
     command:
       - web
       - --listen=0.0.0.0:3000
@@ -124,14 +171,20 @@ services:
   # It then keeps running, because `docker compose up --wait` fails if a service ends.
   console:
     <<: *quorate
+    environment:
+      PUBLISH: ${QUORATE_PUBLISH:-}
+      SITE_CERTS: ${QUORATE_SITE_CERTS:-}
     entrypoint: ["sh", "-c"]
     command:
-      # Without the trap, a shell ignores SIGTERM as the first process of a container.
+      # Without the trap, a shell ignores SIGTERM as the first process of a container. The metrics tell when the form works,
+      # because the site's certificate is not valid for the name `loadbalancer`.
       - >-
         trap "exit 0" TERM;
         until quorate health http://loadbalancer:8404/readyz > /dev/null 2>&1; do sleep 1; done;
-        until quorate health http://loadbalancer:8080/ > /dev/null 2>&1; do sleep 1; done;
-        echo "Register a name: http://127.0.0.1:${QUORATE_HTTP_PORT:-8080}/";
+        until quorate health http://loadbalancer:8404/metrics 2>&1 | grep -q '^quorate_lb_backend_up.*:3000".* 1$$'; do sleep 1; done;
+        scheme=http$${SITE_CERTS:+s};
+        [ -z "$$PUBLISH" ] || echo "The form is published on $$PUBLISH, over $$scheme.";
+        echo "Register a name: $$scheme://127.0.0.1:${QUORATE_HTTP_PORT:-8080}/";
         echo "See the cluster: http://127.0.0.1:${QUORATE_KV_PORT:-2379}/console/";
         sleep infinity & wait
     volumes:
@@ -144,6 +197,8 @@ services:
 
 volumes:
   data:
+  # Stays empty. A mount cannot be optional, so this volume takes the place of QUORATE_SITE_CERTS.
+  no-site-certs:
   # The root file systems are read-only, and temporary files can be as large as a backup, which is too much for a tmpfs.
   kv-node-tmp:
   loadbalancer-tmp:

@@ -3,6 +3,10 @@
 x-common: &common
   image: ${LIBRARY_IMAGE:-quorate-examples}
   restart: unless-stopped
+  # Docker keeps logs forever by default, until they fill the disk.
+  logging:
+    driver: json-file
+    options: {max-size: 10m, max-file: "3"}
   # No service depends on one that can be scaled, because Compose would reset that one to its number of replicas in this file.
   depends_on: [image]
 

@@ -21,6 +21,10 @@ x-common: &common
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # Docker keeps logs forever by default, until they fill the disk.
+  logging:
+    driver: json-file
+    options: {max-size: 10m, max-file: "3"}
   # No service depends on one that can be scaled, because Compose would reset that one to its number of replicas in this file.
   depends_on: [image]
 
