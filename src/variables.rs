@@ -17,6 +17,22 @@ const VARIABLES_WITHOUT_FLAG: [&str; 4] = [
     "QUORATE_COMMIT",
 ];
 
+/// The variables that docker-compose.yml reads, except those that also belong to a flag. A server
+/// inherits them if it is started in a terminal that runs Compose.
+const COMPOSE_VARIABLES: [&str; 11] = [
+    "QUORATE_BALANCER_USER",
+    "QUORATE_BIND",
+    "QUORATE_HEALTH",
+    "QUORATE_HTTP_PORT",
+    "QUORATE_IMAGE",
+    "QUORATE_KV_PORT",
+    "QUORATE_PUBLISH",
+    "QUORATE_PUBLISH_REDIRECT",
+    "QUORATE_SITE_CERTS",
+    "QUORATE_STATS_PORT",
+    "QUORATE_WEB_USER",
+];
+
 /// A warning about `QUORATE_…` variables that no subcommand of `root` reads. `None` if there are
 /// none, or if the `running` subcommand is not a server. Variables of other subcommands are
 /// accepted, because programs can share an env file.
@@ -34,7 +50,9 @@ pub(crate) fn unknown_variables_warning(
     let supported: Vec<_> = root.get_subcommands().flat_map(flag_variables).collect();
     let mut unknown = names_in_environment("QUORATE_");
     unknown.retain(|name| {
-        !supported.contains(name) && !VARIABLES_WITHOUT_FLAG.contains(&name.as_str())
+        !supported.contains(name)
+            && !VARIABLES_WITHOUT_FLAG.contains(&name.as_str())
+            && !COMPOSE_VARIABLES.contains(&name.as_str())
     });
 
     suggestions.extend(VARIABLES_WITHOUT_FLAG.map(str::to_owned));
@@ -94,4 +112,27 @@ fn format_warning(program: &str, unknown: &[String], suggestions: &[String]) -> 
     Some(format!(
         "these variables are not settings of {program}, and have no effect: {names}"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::cli::full_parser;
+
+    #[test]
+    fn compose_variables_are_those_of_the_file_without_a_flag() {
+        let file = include_str!("../docker-compose.yml");
+        let root = full_parser();
+        let of_flags: Vec<_> = root.get_subcommands().flat_map(flag_variables).collect();
+
+        let references = file.split("${").skip(1);
+        let in_file: BTreeSet<&str> = references
+            .filter_map(|reference| reference.split([':', '}']).next())
+            .filter(|name| name.starts_with("QUORATE_"))
+            .filter(|name| !of_flags.iter().any(|flag| flag == name))
+            .collect();
+        assert_eq!(in_file, BTreeSet::from(COMPOSE_VARIABLES));
+    }
 }
