@@ -16,8 +16,8 @@ mod testcontainers;
 
 use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,7 @@ use quorate_harness::{
 };
 use quorate_needs::Need;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Pause between two inspections of the containers. Without it, Docker's processes take a whole
@@ -119,11 +120,25 @@ impl ComposeVersion {
     }
 }
 
+/// A directory that looks like the checkout, but has no `.env`. The tests neither read a
+/// developer's settings nor change them.
+fn checkout_without_settings() -> TempDir {
+    let checkout = tempfile::tempdir().unwrap();
+    for entry in std::fs::read_dir(ROOT).unwrap() {
+        let entry = entry.unwrap();
+        if entry.file_name() != ".env" {
+            symlink(entry.path(), checkout.path().join(entry.file_name())).unwrap();
+        }
+    }
+    checkout
+}
+
 /// A Compose project with a unique name, image and ports. Dropping it removes everything, including
 /// volumes and image.
 struct ComposeProject {
     /// The directory of the Compose file, relative to the repository. Empty for its root.
     dir: &'static str,
+    checkout: TempDir,
     name: String,
     image: String,
     /// The command that runs Compose, such as `["docker", "compose"]`.
@@ -179,6 +194,7 @@ impl ComposeProject {
         let image = format!("{name}:latest");
         let project = ComposeProject {
             dir,
+            checkout: checkout_without_settings(),
             name,
             image,
             compose,
@@ -190,13 +206,23 @@ impl ComposeProject {
         Some(project)
     }
 
+    /// The directory in which Compose runs.
+    fn work_dir(&self) -> PathBuf {
+        self.checkout.path().join(self.dir)
+    }
+
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.compose[0]);
+        let mut command = self.program(&self.compose[0]);
+        command.args(&self.compose[1..]).args(args);
         command
-            .args(&self.compose[1..])
-            .args(["-p", &self.name])
-            .args(args)
-            .current_dir(Path::new(ROOT).join(self.dir))
+    }
+
+    /// A command that runs in the project's directory, with its settings as variables.
+    fn program(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command
+            .current_dir(self.work_dir())
+            .env("COMPOSE_PROJECT_NAME", &self.name)
             .env("QUORATE_REAP_AFTER", self.reap_after)
             .env("QUORATE_HTTP_PORT", self.http_port.to_string())
             .env("SHOP_PORT", self.http_port.to_string())

@@ -75,7 +75,9 @@ class Project:
 
     def _run(self, *words: str) -> str:
         location = [f"--project-name={self._name}", f"--project-directory={self._tree}"]
-        return output_of([self._program, *location, *words], self._environment)
+        # A developer's .env must not change the project.
+        no_settings = f"--env-file={os.devnull}"
+        return output_of([self._program, *location, no_settings, *words], self._environment)
 
 
 def main(description: str) -> int:

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_harness::{Execute, quorate};
 
-use super::{ComposeProject, ComposeVersion, ROOT, docker, sorted_names};
+use super::{ComposeProject, ComposeVersion, docker, sorted_names};
 
 const EXIT_PASSED: i32 = 0;
 const EXIT_UNFINISHED: i32 = 2;
@@ -48,13 +48,12 @@ fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expec
             "--out",
         ])
         .arg(out.path())
-        .current_dir(ROOT)
+        .current_dir(project.work_dir())
         .envs(
             compose
                 .get_envs()
                 .map(|(name, value)| (name, value.unwrap())),
         )
-        .env("COMPOSE_PROJECT_NAME", &project.name)
         .env("PATH", path)
         .run();
 

@@ -10,15 +10,17 @@ use quorate_harness::Execute;
 use quorate_needs::Need;
 use serde_json::{Value, json};
 
-use super::{ComposeVersion, ROOT};
+use super::{ComposeVersion, ROOT, checkout_without_settings};
 
 const PROJECT_DIRS: [&str; 3] = ["", "examples/shop", "examples/library"];
 
 fn compose_config(compose: &[String], dir: &str, flag: &str) -> String {
+    let checkout = checkout_without_settings();
     Command::new(&compose[0])
         .args(&compose[1..])
         .args(["config", flag])
-        .current_dir(Path::new(ROOT).join(dir))
+        .current_dir(checkout.path().join(dir))
+        .env("COMPOSE_PROJECT_NAME", "quorate")
         .run()
         .assert_success()
 }
@@ -99,6 +101,10 @@ fn check_service(service: &Value) {
         "concurrent builds of one image collide"
     );
     assert_eq!(service["pull_policy"], "never");
+    assert!(
+        service["logging"]["options"]["max-size"].is_string(),
+        "the log would fill the disk"
+    );
 
     // Scaling a service resets those that it depends on to their configured number of replicas.
     let dependencies: Vec<&String> = service["depends_on"].as_object().unwrap().keys().collect();

@@ -1,6 +1,9 @@
 //! Runs the Compose commands of README.md as they are written, except for their image name, ports
 //! and pauses.
 
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 
 use quorate_harness::{Execute, Finished, eventually, quorate_path};
@@ -8,6 +11,7 @@ use quorate_harness::{Execute, Finished, eventually, quorate_path};
 use super::{ComposeProject, ComposeVersion, INSPECT_INTERVAL, ROOT};
 
 const README: &str = include_str!("../../../README.md");
+const SETUP: &str = "scripts/compose-setup";
 
 /// Makes both `docker compose` and `docker-compose` run the Compose under test, which the shell
 /// gets as its arguments. `sleep` does nothing, because the test repeats the last command instead.
@@ -20,7 +24,6 @@ sleep() { :; }
 
 /// README's commands that start and scale a cluster.
 struct ReadmeExample {
-    exports: &'static str,
     start_command: &'static str,
     status_command: &'static str,
     /// The output of `status_command`, in which `…` stands for any text.
@@ -34,7 +37,7 @@ impl ReadmeExample {
             .find(|block| block.contains("docker compose up"))
             .unwrap();
         let lines: Vec<&str> = block.lines().skip(1).collect();
-        let [exports, start, status, output, legacy_commands] = lines[..] else {
+        let [start, status, output, legacy_commands] = lines[..] else {
             panic!("README's commands for Compose have changed: {lines:?}");
         };
 
@@ -45,31 +48,26 @@ impl ReadmeExample {
             (start, status)
         };
         ReadmeExample {
-            exports,
             start_command: start,
             status_command: status,
             expected_output: output.strip_prefix("# → ").unwrap(),
         }
     }
 
-    fn run(&self, project: &ComposeProject, line: &str) -> Finished {
-        assert!(self.exports.contains("QUORATE_IMAGE=quorate:demo "));
-        let mut exports = self.exports.replace("quorate:demo", &project.image);
-        for (documented_port, free_port) in ["=9080", "=9379", "=9404"]
-            .into_iter()
-            .zip(project.http_port..)
-        {
-            exports = exports.replace(documented_port, &format!("={free_port}"));
-        }
+    fn run(project: &ComposeProject, line: &str) -> Finished {
+        // Only the script gets the image and the ports, so Compose must find them in `.env`.
+        let (port, image) = (project.http_port, &project.image);
+        let setup = format!(
+            "QUORATE_HTTP_PORT={port} QUORATE_KV_PORT={} QUORATE_STATS_PORT={} {SETUP} {image}",
+            port + 1,
+            port + 2,
+        );
+        let line = line.replace(SETUP, &setup);
 
         Command::new("bash")
-            .args([
-                "-ec",
-                &format!("{SHELL_FUNCTIONS}{exports}\n{line}"),
-                "bash",
-            ])
+            .args(["-ec", &format!("{SHELL_FUNCTIONS}{line}"), "bash"])
             .args(&project.compose)
-            .current_dir(ROOT)
+            .current_dir(project.work_dir())
             .env("COMPOSE_PROJECT_NAME", &project.name)
             .env("QUORATE_BINARY", quorate_path())
             // How long a member must be unreachable before the leader replaces and removes it.
@@ -81,11 +79,11 @@ impl ReadmeExample {
 /// Runs README's commands for this version of Compose, and waits for the output that it shows.
 pub(super) async fn start_five_nodes(project: &ComposeProject, compose: ComposeVersion) {
     let example = ReadmeExample::read(compose);
-    example.run(project, example.start_command).assert_success();
+    ReadmeExample::run(project, example.start_command).assert_success();
     project.wait_for_voters(&project.nodes()).await;
 
     eventually(example.expected_output, || async {
-        let status = example.run(project, example.status_command).into_result()?;
+        let status = ReadmeExample::run(project, example.status_command).into_result()?;
         if example
             .expected_output
             .split('…')
@@ -97,4 +95,25 @@ pub(super) async fn start_five_nodes(project: &ComposeProject, compose: ComposeV
         Err(status)
     })
     .await;
+}
+
+#[test]
+fn the_setup_keeps_the_lines_of_an_existing_env_file() {
+    let checkout = tempfile::tempdir().unwrap();
+    let path = |file: &str| checkout.path().join(file);
+    fs::create_dir(path("scripts")).unwrap();
+    symlink(Path::new(ROOT).join(SETUP), path(SETUP)).unwrap();
+    // `start_five_nodes` covers the image.
+    symlink("/bin/true", path("scripts/image")).unwrap();
+    let own_lines = "# QUORATE_IMAGE=old\nexport QUORATE_KV_PORT=1\nOTHER=no line break";
+    fs::write(path(".env"), own_lines).unwrap();
+
+    let added = "QUORATE_IMAGE=quorate:demo\nQUORATE_HTTP_PORT=9080\nQUORATE_STATS_PORT=9404\n";
+    for run in ["first", "second"] {
+        let mut setup = Command::new(path(SETUP));
+        setup.env_clear().env("PATH", "/usr/bin:/bin");
+        setup.run().assert_success();
+        let settings = fs::read_to_string(path(".env")).unwrap();
+        assert_eq!(settings, format!("{own_lines}\n{added}"), "{run} run");
+    }
 }
