@@ -13,6 +13,7 @@ mod image;
 mod readme;
 mod sequences;
 mod testcontainers;
+mod update;
 
 use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
@@ -451,6 +452,9 @@ impl Drop for ComposeProject {
         {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
+
+        // With QUORATE_SITE_CERTS, `down` would overlook the volume that this setting replaces.
+        let _ = std::fs::remove_file(self.checkout.path().join(".env"));
 
         let mut remove = Command::new("docker");
         remove.args(["image", "rm", "-f", &self.image]);
