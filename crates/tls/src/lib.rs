@@ -63,7 +63,10 @@ pub mod internals {
     pub use crate::{
         client::client_certificate_status,
         error::{CLIENT_CA_HINT, PEER_CA_HINT},
-        server::{log_server_expiry, next_client_expiry, server_certificate_status},
+        server::{
+            log_server_expiry, next_client_expiry, requires_client_certificate,
+            server_certificate_status,
+        },
         validity::{CertificateStatus, DateProblem, Validity, unix_now_s},
     };
 }

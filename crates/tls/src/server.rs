@@ -173,6 +173,12 @@ pub fn next_client_expiry(tls: &ServerTls) -> Option<i64> {
     tls.0.expiring_clients.next_expiry(unix_now_s())
 }
 
+/// Whether clients must present a certificate.
+#[must_use]
+pub fn requires_client_certificate(tls: &ServerTls) -> bool {
+    tls.0.requires_client_certificate
+}
+
 /// Logs warnings about the dates of the server's certificate and CAs, until `tls` and its clones
 /// are dropped. Must be called on a Tokio runtime.
 pub fn log_server_expiry(tls: &ServerTls) {
@@ -189,6 +195,7 @@ struct ServerState {
     loaded_config: Arc<ReloadingValue<LoadedConfig>>,
     expiry_log: ExpiryLog,
     expiring_clients: Arc<ExpiringClients>,
+    requires_client_certificate: bool,
 }
 
 impl std::fmt::Debug for ServerTls {
@@ -213,6 +220,7 @@ impl ServerTls {
         let paths = paths.into_iter().flatten().cloned().collect();
 
         Ok(ServerTls(ServerState {
+            requires_client_certificate: files.trusted_ca.is_some(),
             loaded_config: Arc::new(ReloadingValue::new(paths, move || files.load())?),
             expiry_log: ExpiryLog::default(),
             expiring_clients: Arc::default(),

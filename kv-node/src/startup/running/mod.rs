@@ -37,6 +37,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 mod consensus;
 mod damaged_log;
 mod error;
+mod exposure;
 mod fencing;
 mod forks;
 mod identity;

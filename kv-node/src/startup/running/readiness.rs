@@ -6,20 +6,40 @@
 use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::exposure;
 use crate::{
     api::{ClientPort, StartupAdmission, server::switch::Port},
+    cli::settings::Settings,
     consensus::raft::Raft,
     consensus::raft::roles::RoleWatcher,
     format::types::MemberRole,
     node::{Node, archiver::empty_cluster},
+    security::tls::LoadedTls,
 };
+
+/// What a node checks once it has caught up.
+pub(super) struct StartupChecks {
+    /// The archive, which must have no data if the cluster is empty.
+    archive: Option<Archive>,
+    /// The client URLs that need authentication to be safe.
+    exposed_urls: Vec<String>,
+}
+
+impl StartupChecks {
+    pub(super) fn new(settings: &Settings, tls: &LoadedTls) -> StartupChecks {
+        StartupChecks {
+            archive: settings.archive_and_standby.archive.clone(),
+            exposed_urls: exposure::exposed_urls(&settings.listen_client, tls.client.as_ref()),
+        }
+    }
+}
 
 /// Waits until the node is ready, and then lets `service` answer all requests to `port`.
 /// Until then, `admission` answers on that port.
 pub(super) async fn admit_clients_when_ready(
     node: Node,
     client_urls: Vec<String>,
-    archive: Option<Archive>,
+    checks: StartupChecks,
     port: Port<ClientPort>,
     service: ClientPort,
     admission: StartupAdmission,
@@ -48,9 +68,10 @@ pub(super) async fn admit_clients_when_ready(
     inner.peer_logs.mark_caught_up();
     node.wait_for_revision_skip().await;
     // An empty cluster whose backup archive has data may have lost its disks, and must not serve.
-    if let Some(archive) = &archive {
+    if let Some(archive) = &checks.archive {
         empty_cluster::wait_until_safe_to_serve(&node, archive).await;
     }
+    exposure::warn_if_open(&node, &checks.exposed_urls);
 
     // Until `admission` is open, it may tell clients that their calls were not executed. It must
     // therefore be opened before the port starts to execute calls.

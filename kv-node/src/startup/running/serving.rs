@@ -530,7 +530,7 @@ impl Running {
             readiness::admit_clients_when_ready(
                 node.clone(),
                 client_urls,
-                self.settings.archive_and_standby.archive.clone(),
+                readiness::StartupChecks::new(&self.settings, &self.tls),
                 self.client_port.clone(),
                 service,
                 self.admission.clone(),
