@@ -8,6 +8,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use kv_proto::copies::Copies;
+use kv_proto::internals::balancers::BalancerStatus;
 use kv_proto::{
     cluster::{Cluster, Next},
     diagnosis::Finding,
@@ -157,6 +158,8 @@ pub struct ClusterReport {
     pub copies: Copies,
     /// The cluster's problems, with all their fields.
     pub findings: Vec<Finding>,
+    /// The balancers that report to the cluster, and their problems.
+    pub balancers: BalancerStatus,
 }
 
 impl ClusterReport {
@@ -251,6 +254,7 @@ async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
         cluster,
         copies: decode_json(&json)?,
         findings,
+        balancers: decode_json(&json)?,
     })
 }
 

@@ -1,5 +1,6 @@
 //! Internal API for the other crates of Quorate. It can change in any release.
 
+pub mod balancers;
 mod error_code;
 mod error_metadata;
 pub mod hold;

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use kv_process::panics;
 use kv_proto::{cluster::Busy, usage::Usage};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -19,6 +19,7 @@ use tokio::{
 use super::{
     Overview,
     attribution::LeaseHolders,
+    balancers,
     merge::{MergedReport, PollResults, merge},
     messages::Requester,
     poll::PollState,
@@ -92,17 +93,16 @@ impl ReportJson {
         // The public types of a report cannot get new fields, because programs construct them.
         // Further fields are therefore added to the JSON.
         let mut report = json!(cluster);
-        let mut extra_fields = json!(archive_and_standby);
-        if let (Some(report), Some(extra_fields)) =
-            (report.as_object_mut(), extra_fields.as_object_mut())
-        {
-            report.append(extra_fields);
-        }
+        add_fields(&mut report, json!(archive_and_standby));
         report["problems"] = json!(findings.iter().map(Finding::to_public).collect::<Vec<_>>());
 
+        let balancers = balancers::status(results, cluster.leader.is_some());
+        let public_balancers = balancers::without_instances(balancers.clone());
+        add_fields(&mut report, json!(public_balancers));
         report["hides_busiest"] = json!(true);
         let public = report.to_string().into();
 
+        add_fields(&mut report, json!(balancers));
         report["hides_busiest"] = json!(false);
         report["busiest"] = json!(busiest);
 
@@ -129,6 +129,13 @@ impl ReportJson {
                 .into(),
             usage: usage.map(Arc::new),
         }
+    }
+}
+
+/// Adds the fields of the object `extra` to the object `report`, or replaces them.
+fn add_fields(report: &mut Value, mut extra: Value) {
+    if let (Some(report), Some(fields)) = (report.as_object_mut(), extra.as_object_mut()) {
+        report.append(fields);
     }
 }
 

@@ -52,6 +52,7 @@ impl Overview {
             reads: instruments.reads().bucket_counts(),
             usage,
             events: instruments.timeline().events(),
+            balancers: instruments.balancers().list(tokio::time::Instant::now()),
             ..state
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use kv_proto::{
     cluster::{Event, Node as NodeReport},
+    internals::balancers::Balancer,
     usage::Usage,
 };
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,10 @@ pub(super) struct StateResponse {
     pub(super) events: Vec<Event>,
     /// The member's observations, from which problems are diagnosed; `None` before release 0.1.3.
     pub(super) evidence: Option<Evidence>,
+    /// The balancers that report to the member. Empty for `Requester::Routine`, and before release
+    /// 0.1.6.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) balancers: Vec<Balancer>,
 }
 
 /// A request that passes the backups, elections and outages in the sender's timeline to another

@@ -14,6 +14,7 @@
 //! | `local_status`, `evidence` | what this node says about itself, its links and its machine |
 //! | `poll`, `messages` | polls the members |
 //! | `merge`, `problems` | combine the responses, and make the diagnosis (no I/O) |
+//! | `balancers` | combines the reports of balancers, and finds sites that are down (no I/O) |
 //! | `collector` | passes reports to all subscribers |
 //! | `periodic` | passes the findings to the log and the metrics |
 //! | `load` | the requests of the last hour |
@@ -26,6 +27,7 @@
 //! | `transfer` | transfers leadership, from any member |
 
 mod attribution;
+mod balancers;
 mod causal_order;
 mod collector;
 mod event_exchange;

@@ -7,6 +7,7 @@ use kv_proto::{
 };
 use tonic::{Request, Response, Status};
 
+use super::balancer_report;
 use crate::{
     api::{
         errors::ApiError,
@@ -179,10 +180,12 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let call = self.api.metrics().start_call(Method::MemberList);
-        call.end(
-            self.member_list(self.api.session(&request), request.into_inner())
-                .await,
-        )
+        let session = self.api.session(&request);
+        let metadata = balancer_report::accept(&session, request.metadata()).await;
+
+        let mut response = call.end(self.member_list(session, request.into_inner()).await)?;
+        *response.metadata_mut() = metadata;
+        Ok(response)
     }
 
     async fn member_add(

@@ -1,6 +1,7 @@
 //! etcd's gRPC services, with its limit on the size of requests.
 
 pub(super) mod auth;
+mod balancer_report;
 mod cluster;
 pub(super) mod convert;
 mod election;

@@ -1518,9 +1518,62 @@ components:
         timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "Newest first."}
         busiest: {type: array, items: {$ref: "#/components/schemas/BusyPrefix"}, description: "The prefixes with the most writes."}
         hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the root role."}
+        balancers: {type: array, items: {$ref: "#/components/schemas/Balancer"}, description: "The balancers that report to the cluster. Absent if there are none."}
+        balancer_problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "Sites, services and balancers that are down. Absent if there are none."}
         archive: {$ref: "#/components/schemas/ArchiveState"}
         standby: {$ref: "#/components/schemas/StandbyState"}
         history: {type: string, description: "The cluster's lineage ID, assigned when it first has an archive or a standby."}
+
+    Balancer:
+      description: The latest report of a balancer.
+      type: object
+      required: [id, host, version, uptime_ms, is_stopping, address, age_ms, health, store, site, stats]
+      properties:
+        id: {type: string, description: "A random ID of the process."}
+        host: {type: string, description: "The name of its host."}
+        version: {type: string}
+        uptime_ms: {type: integer, format: int64}
+        is_stopping: {type: boolean, description: "Whether this is its last report before a graceful shutdown."}
+        address: {type: [string, "null"], description: "The IP address from which the report came."}
+        age_ms: {type: integer, format: int64, description: "The age of the report."}
+        health: {type: string, description: "`up`, `stopped`, or `silent` if its reports have ended without notice."}
+        store: {$ref: "#/components/schemas/BalancerFrontend"}
+        site:
+          oneOf: [{$ref: "#/components/schemas/BalancerFrontend"}, {type: "null"}]
+          description: Null without a web listener.
+        stats: {$ref: "#/components/schemas/BalancerListener"}
+
+    BalancerFrontend:
+      description: A balancer's listener for the store or the site, with its backends and its traffic.
+      type: object
+      required: [listener, usable, backends, requests_per_s, errors_per_s]
+      properties:
+        listener: {$ref: "#/components/schemas/BalancerListener"}
+        usable: {type: integer, format: int64, description: "The number of backends that get requests."}
+        backends: {type: integer, format: int64, description: "The number of known backends."}
+        requests_per_s: {type: number}
+        errors_per_s: {type: number, description: "Responses with a status of 500 or above."}
+        state: {type: string, description: "Only for a site: `up`, `down`, or `waiting` for its first instance."}
+        services_down: {type: integer, format: int64, description: "Only for a site: the number of routed services without a usable instance."}
+        instances: {type: array, items: {$ref: "#/components/schemas/BalancerInstance"}, description: "Only for a site: up to 16 instances, the unusable ones first. Empty without the root role."}
+
+    BalancerListener:
+      description: Where browsers reach a listener of a balancer.
+      type: object
+      required: [ip, port, is_secure]
+      properties:
+        ip: {type: [string, "null"], description: "Null if it listens on all addresses."}
+        port: {type: integer, description: "The published port."}
+        is_secure: {type: boolean, description: "Whether clients use TLS."}
+
+    BalancerInstance:
+      description: A web app, or an instance of another service.
+      type: object
+      required: [name, state, requests_per_s]
+      properties:
+        name: {type: string, description: "The announced name, or else the address."}
+        state: {type: string, description: "As on the statistics page, such as `up` or `ejected`."}
+        requests_per_s: {type: number}
 
     ArchiveState:
       description: The archive's progress. Present only if the cluster has one.

@@ -2,9 +2,11 @@
 //! each stage, which keys are written most, who sends most requests, and what has happened.
 //!
 //! Measuring costs time in every request, so it is enabled only while results are requested. Only
-//! the timeline, the ages of revisions, rejections and the number of requests are always kept.
+//! the timeline, the ages of revisions, rejections, the number of requests and the reports of
+//! balancers are always kept.
 
 mod ages;
+mod balancers;
 mod clients;
 mod keys;
 mod meter;
@@ -26,6 +28,7 @@ use tokio::time::Instant;
 use crate::runtime::wall_clock::UnixClock;
 
 pub(crate) use ages::RevisionAges;
+pub(crate) use balancers::BalancerReports;
 pub(crate) use clients::BusyClients;
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{BucketCounts, LatencyHistogram, quantile_us};
@@ -52,6 +55,7 @@ struct InstrumentsInner {
     rejections: Rejections,
     timeline: Timeline,
     ages: RevisionAges,
+    balancers: BalancerReports,
     last_vote: Mutex<Option<LastVote>>,
     backup_failure: Mutex<Option<String>>,
 }
@@ -100,6 +104,11 @@ impl Instruments {
     /// The start of a request, if requests are being measured.
     pub(crate) fn start_timer(&self) -> Option<Instant> {
         self.is_enabled().then(Instant::now)
+    }
+
+    /// The latest reports of balancers.
+    pub(crate) fn balancers(&self) -> &BalancerReports {
+        &self.0.balancers
     }
 
     /// Durations of the writes that clients sent to this node.
