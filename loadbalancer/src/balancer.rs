@@ -19,15 +19,18 @@ use tokio_util::task::TaskTracker;
 
 use crate::backend::Kind;
 use crate::config::{PoolConfig, Settings};
+use crate::exposure;
 use crate::listener::ProxyListener;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::redirect::redirect_to_https;
+use crate::reporter::Reporter;
 use crate::resolve::Resolve;
+use crate::responses::ResponseStats;
 use crate::routes::Routes;
 use crate::service_health::ServiceHealth;
-use crate::stats::{Certificates, MonitoredListener, PublishedPorts, Stats};
-use crate::tasks::DiscoveryTasks;
+use crate::stats::{Certificates, MonitoredListener, PublishedPorts, ReportBuilder, Stats};
+use crate::tasks::{DiscoveryTasks, sample_response_times};
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const RESERVED_FILES: usize = 32;
@@ -188,8 +191,9 @@ impl Settings {
         let mut node_listener = None;
         let mut web_listener = None;
         let mut monitored_listeners = Vec::new();
+        let id = format!("{:016x}", rand::random::<u64>());
         // Reports the health of the service instances behind the web listener.
-        let health = Arc::new(ServiceHealth::default());
+        let health = Arc::new(ServiceHealth::new(id.clone()));
         for bound_pool in bound.pools {
             let BoundPool { kind, listen, .. } = bound_pool;
             let port = new_port(bound_pool.config.tls.clone());
@@ -213,11 +217,7 @@ impl Settings {
             spawn_redirect_server(&background_tasks.tracker, port, redirect);
         }
 
-        // The ports at which browsers reach the console and the site, for links on the stats page.
-        let published_ports = PublishedPorts {
-            console: background_tasks.settings.console_port,
-            site: background_tasks.settings.site_port,
-        };
+        let published_ports = published_ports(&background_tasks.settings);
         let certificates = Certificates::monitor(&background_tasks.settings);
         let stats = Arc::new(Stats::new(
             monitored_listeners,
@@ -237,6 +237,9 @@ impl Settings {
             Arc::clone(&stats),
         );
         tracing::info!(listen = %bound.stats_addr, "listening for stats");
+
+        let builder = ReportBuilder::new(id, bound.stats_addr, published_ports);
+        spawn_reporter(&background_tasks, &stats, builder, &draining);
 
         Ok(Balancer {
             stats,
@@ -281,12 +284,22 @@ fn start_pool(
     if kind == Kind::Web {
         health.set_listener(&pool, &routes);
     }
+    let tracker = &background_tasks.tracker;
+    if kind == Kind::Node && exposure::is_exposed(listen, config.tls.as_ref()) {
+        let warning = exposure::warn_if_open(listen, Arc::clone(&pool));
+        tracker.spawn(stop.clone().run_until_cancelled_owned(warning));
+    }
     background_tasks.start(config, &pool, &routes, stop);
+
+    let responses = Arc::new(ResponseStats::default());
+    let sampling = sample_response_times(Arc::clone(&responses));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(sampling));
     let monitored = MonitoredListener {
         pool: Arc::clone(&pool),
         listen,
         routes: Arc::clone(&routes),
         is_secure,
+        responses: Arc::clone(&responses),
     };
 
     let proxy = Proxy::new(
@@ -299,7 +312,32 @@ fn start_pool(
     .with_write_limit(background_tasks.settings.writes_per_minute)
     .with_service_health(health)
     .with_trusted_proxies(background_tasks.settings.trusted_proxies.clone());
-    (ProxyListener::start(port, listener, proxy, pool), monitored)
+    let listener = ProxyListener::start(port, listener, proxy, pool, responses);
+    (listener, monitored)
+}
+
+/// The ports for the links on the stats page and in the console.
+fn published_ports(settings: &Settings) -> PublishedPorts {
+    PublishedPorts {
+        console: settings.console_port,
+        site: settings.site_port,
+        stats: settings.stats_page_port,
+    }
+}
+
+/// Starts the reports to the nodes, if the balancer serves any.
+fn spawn_reporter(
+    tasks: &DiscoveryTasks,
+    stats: &Arc<Stats>,
+    builder: ReportBuilder,
+    draining: &CancellationToken,
+) {
+    let mut pools = stats.listeners().iter().map(|listener| &listener.pool);
+    if let Some(nodes) = pools.find(|pool| pool.kind == Kind::Node) {
+        let login = Arc::clone(&tasks.settings.login);
+        let reporter = Reporter::new(Arc::clone(stats), builder, Arc::clone(nodes), login);
+        tasks.tracker.spawn(reporter.run(draining.clone()));
+    }
 }
 
 fn spawn_redirect_server(tasks: &TaskTracker, port: Port, redirect: BoundRedirect) {

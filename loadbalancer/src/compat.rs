@@ -72,6 +72,7 @@ impl Settings {
             // These two are the ports that browsers use, if port forwarding changes them.
             console_port: None,
             site_port: None,
+            stats_page_port: None,
             redirect: config.redirect,
             discovery_interval: config.discovery_interval,
             drain_timeout: config.drain_timeout,
@@ -152,6 +153,7 @@ impl Flags {
             options,
             console_port: None,
             site_port: None,
+            stats_page_port: None,
             client_restrictions: ClientRestrictions::default(),
             public: PublicFlags::default(),
         }

@@ -85,6 +85,8 @@ pub struct Settings {
     /// The port at which browsers reach the web listener, if port forwarding makes it differ from
     /// the listening port.
     pub site_port: Option<u16>,
+    /// The port at which browsers reach the stats listener, if it differs in the same way.
+    pub stats_page_port: Option<u16>,
     /// Redirects clients to HTTPS.
     pub redirect: Option<Redirect>,
     /// Interval at which names are resolved and the member list is fetched.

@@ -40,9 +40,12 @@ pub struct AllFlags {
     /// Port in the statistics page's link to the console [default: the port of --listen-client]
     #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
     pub(crate) console_port: Option<u16>,
-    /// Port in the statistics page's link to the site [default: the port of --listen-http]
+    /// Port in the links to the site [default: the port of --listen-http]
     #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
     pub(crate) site_port: Option<u16>,
+    /// Port in the console's link to the statistics page [default: the port of --listen-stats]
+    #[arg(long, value_name = "PORT", env = "QUORATE_STATS_PAGE_PORT")]
+    pub(crate) stats_page_port: Option<u16>,
     #[command(flatten)]
     pub(crate) client_restrictions: ClientRestrictions,
     #[command(flatten)]
@@ -79,6 +82,7 @@ impl AllFlags {
             options,
             console_port,
             site_port,
+            stats_page_port,
             client_restrictions,
             public,
         } = self;
@@ -126,6 +130,7 @@ impl AllFlags {
             stats: args.listen_stats,
             console_port,
             site_port,
+            stats_page_port,
             redirect: args.redirect_http.map(|listen| Redirect {
                 listen,
                 https_port: args.https_port.unwrap_or(args.listen_http.port()),

@@ -10,7 +10,7 @@
 //! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool`
 //! (chooses a backend) → `upstream` (connection) → `body` (response). In the background,
 //! `discovery` and `services` find backends, and `check` and `health` decide which ones are usable.
-//! `stats` reports on everything.
+//! `stats` reports on everything, and `reporter` sends a summary to the nodes.
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -31,6 +31,7 @@ mod config;
 mod discovery;
 mod error_page;
 mod error_response;
+mod exposure;
 mod failing_paths;
 mod files;
 mod flags;
@@ -49,10 +50,12 @@ mod proxy;
 mod public;
 mod redirect;
 mod replay;
+mod reporter;
 mod request_path;
 mod request_trace;
 mod resend;
 mod resolve;
+mod responses;
 mod round_robin;
 mod route_path;
 mod routes;

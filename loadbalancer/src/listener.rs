@@ -13,6 +13,7 @@ use crate::backend::Kind;
 use crate::client_info::ClientInfo;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
+use crate::responses::ResponseStats;
 
 /// How long streams continue after their port has closed. In that time, a `Lock` call that does not
 /// have to wait finishes, and HTTP/2 clients learn that they must resume on another connection.
@@ -35,7 +36,13 @@ pub(crate) struct ProxyListener {
 }
 
 impl ProxyListener {
-    pub(crate) fn start(port: Port, listener: TcpListener, proxy: Proxy, pool: Arc<Pool>) -> Self {
+    pub(crate) fn start(
+        port: Port,
+        listener: TcpListener,
+        proxy: Proxy,
+        pool: Arc<Pool>,
+        responses: Arc<ResponseStats>,
+    ) -> Self {
         let proxy = Arc::new(proxy);
         let stop = port.stop.clone();
 
@@ -43,12 +50,15 @@ impl ProxyListener {
         // The outer closure runs for each connection; `Sender` describes its client.
         let task = tokio::spawn(port.serve(listener, move |sender: Sender| {
             let peer = ClientInfo::new(sender.address.ip(), sender.is_secure);
-            let connection = Arc::new((Arc::clone(&shared_proxy), peer));
+            let connection = Arc::new((Arc::clone(&shared_proxy), Arc::clone(&responses), peer));
             move |request| {
                 let connection = Arc::clone(&connection);
                 async move {
-                    let (proxy, peer) = &*connection;
-                    proxy.handle(request, peer).await
+                    let (proxy, responses, peer) = &*connection;
+                    let started = Instant::now();
+                    let response = proxy.handle(request, peer).await;
+                    responses.record(response.status(), started.elapsed());
+                    response
                 }
             }
         }));

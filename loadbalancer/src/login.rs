@@ -9,9 +9,9 @@ use kv_proto::etcdserverpb::{
     MemberListRequest, MemberListResponse, cluster_client::ClusterClient,
 };
 use parking_lot::Mutex;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// Pause after a failed login, because logins are expensive for the nodes.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -75,17 +75,21 @@ impl Login {
         &self,
         channel: &Channel,
     ) -> Result<MemberListResponse, Box<Status>> {
-        let mut request = Request::new(MemberListRequest {
-            linearizable: false,
-        });
-        if let Some(token) = self.token().await {
-            request.metadata_mut().insert("token", token);
-        }
+        let mut metadata = MetadataMap::new();
+        self.add_token(&mut metadata).await;
+        Ok(list_members(channel, metadata).await?.into_inner())
+    }
 
-        let result = ClusterClient::new(channel.clone())
-            .member_list(request)
-            .await;
-        Ok(result?.into_inner())
+    /// Whether the nodes have rejected the credentials of the latest request for the members.
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.has_warned.load(Relaxed)
+    }
+
+    /// Adds the token to the metadata of a request, if there is one.
+    pub(crate) async fn add_token(&self, metadata: &mut MetadataMap) {
+        if let Some(token) = self.token().await {
+            metadata.insert("token", token);
+        }
     }
 
     /// The token for a request. `None` if the balancer has no user, if authentication is disabled,
@@ -123,6 +127,23 @@ impl Login {
             "the nodes do not return their member list: only nodes from --seed are used; {remedy}"
         );
     }
+}
+
+/// Asks a node for the members known to it, with this metadata.
+///
+/// # Errors
+/// The node's status.
+pub(crate) async fn list_members(
+    channel: &Channel,
+    metadata: MetadataMap,
+) -> Result<Response<MemberListResponse>, Box<Status>> {
+    let mut request = Request::new(MemberListRequest {
+        linearizable: false,
+    });
+    *request.metadata_mut() = metadata;
+
+    let mut client = ClusterClient::new(channel.clone());
+    Ok(client.member_list(request).await?)
 }
 
 /// Whether a node rejected the request for lack of valid credentials. Like etcd, nodes answer a

@@ -22,12 +22,23 @@ pub(crate) const PATH: &str = "/v1/balancer/health";
 
 /// Reports the health of services. It holds the default pool and the routes of the web listener, if
 /// there is one.
-#[derive(Debug, Default)]
-pub(crate) struct ServiceHealth(OnceLock<(Arc<Pool>, Arc<Routes>)>);
+#[derive(Debug)]
+pub(crate) struct ServiceHealth {
+    /// The ID in the balancer's reports, by which the console recognizes the one that serves it.
+    balancer_id: String,
+    listener: OnceLock<(Arc<Pool>, Arc<Routes>)>,
+}
 
 impl ServiceHealth {
+    pub(crate) fn new(balancer_id: String) -> ServiceHealth {
+        ServiceHealth {
+            balancer_id,
+            listener: OnceLock::new(),
+        }
+    }
+
     pub(crate) fn set_listener(&self, pool: &Arc<Pool>, routes: &Arc<Routes>) {
-        self.0
+        self.listener
             .get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
     }
 
@@ -37,7 +48,7 @@ impl ServiceHealth {
     /// paths.
     pub(crate) fn respond(&self) -> Response<ProxyBody> {
         let mut states: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
-        if let Some((default_pool, routes)) = self.0.get() {
+        if let Some((default_pool, routes)) = self.listener.get() {
             let pools = routes
                 .routes_longest_first()
                 .into_iter()
@@ -55,7 +66,7 @@ impl ServiceHealth {
             }
         }
 
-        let json = serde_json::json!({ "instances": states });
+        let json = serde_json::json!({ "id": self.balancer_id, "instances": states });
         local_response(StatusCode::OK, "application/json", json.to_string())
     }
 }

@@ -21,6 +21,7 @@ use crate::config::{PoolConfig, Settings};
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
 use crate::resolve::Resolve;
+use crate::responses::ResponseStats;
 use crate::routes::{PoolFactory, RouteUpdater, Routes};
 use crate::seed::Seed;
 use crate::services::{
@@ -178,6 +179,15 @@ impl DiscoveryTasks {
         self.tracker.spawn(discovery.run(stop.clone()));
         self.tracker
             .spawn(sample_request_rates(Arc::clone(pool), stop.clone()));
+    }
+}
+
+/// Advances the window of a listener's response times once a second, until it is dropped.
+pub(crate) async fn sample_response_times(responses: Arc<ResponseStats>) {
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    loop {
+        ticks.tick().await;
+        responses.sample();
     }
 }
 

@@ -7,6 +7,7 @@ mod html;
 mod json;
 mod links;
 mod prometheus;
+mod report;
 mod service;
 mod snapshot;
 
@@ -20,6 +21,7 @@ pub(crate) use self::certificates::Certificates;
 use self::links::Links;
 // The ports at which browsers reach the console and the site, if not the bound ones.
 pub(crate) use self::links::PublishedPorts;
+pub(crate) use self::report::ReportBuilder;
 pub(crate) use self::snapshot::MonitoredListener;
 use self::snapshot::listener_pool_snapshots;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
@@ -73,13 +75,19 @@ impl Stats {
         &self.listeners
     }
 
+    /// The time since the balancer's start.
+    #[must_use]
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     /// The current state.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
             host: self.host.clone(),
             version: env!("CARGO_PKG_VERSION"),
-            uptime_s: self.started.elapsed().as_secs(),
+            uptime_s: self.uptime().as_secs(),
             draining: self.draining.is_cancelled(),
             pools: self
                 .listeners

@@ -18,6 +18,7 @@ use super::certificates::{CertificateReport, FINDING_CODES};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
 use crate::histogram::BUCKET_BOUNDS_US;
+use crate::responses::STATUS_CLASSES;
 
 /// Only the samples of a histogram have a suffix after the name of their metric.
 const NO_SUFFIX: Option<&str> = None;
@@ -228,12 +229,30 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
         write_backend_names(&mut out, &name, pool);
     }
 
+    let help = "Responses of the listener by status class, including the balancer's own.";
+    let name = write_header(&mut out, "responses_total", "counter", help);
+    for pool in &snapshot.pools {
+        write_status_classes(&mut out, &name, pool);
+    }
+
     let help = "Time to the head of the response, in seconds.";
     let name = write_header(&mut out, "request_duration_seconds", "histogram", help);
     for pool in &snapshot.pools {
         write_duration_histogram(&mut out, &name, pool);
     }
     out
+}
+
+fn write_status_classes(out: &mut String, name: &str, pool: &PoolSnapshot) {
+    let Some(responses) = pool.responses else {
+        return;
+    };
+
+    for (class, count) in STATUS_CLASSES.into_iter().zip(responses.counts) {
+        let mut labels = pool_labels(pool);
+        labels.push(Label::new("class", class));
+        write_sample(out, name, NO_SUFFIX, &label_set(labels), count);
+    }
 }
 
 /// Renders the metrics about certificates.

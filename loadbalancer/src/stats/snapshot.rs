@@ -14,6 +14,7 @@ use kv_serve::Clients;
 use crate::backend::{Backend, Kind};
 use crate::health::State;
 use crate::pool::Pool;
+use crate::responses::{CLIENT_ERRORS, ResponseStats, ResponseTimes, STATUS_CLASSES};
 use crate::routes::Routes;
 use crate::services::RejectionSummary;
 
@@ -28,6 +29,8 @@ pub(crate) struct MonitoredListener {
     pub routes: Arc<Routes>,
     /// Whether clients use TLS.
     pub is_secure: bool,
+    /// All responses to its clients.
+    pub responses: Arc<ResponseStats>,
 }
 
 /// The state of a balancer at one point in time.
@@ -88,6 +91,9 @@ pub struct PoolSnapshot {
         skip_serializing_if = "Option::is_none"
     )]
     pub(super) rejections: Option<RejectionSummary>,
+    /// All responses of the listener. `None` for a service with a path.
+    #[serde(flatten)]
+    pub(super) responses: Option<ResponsesSnapshot>,
     /// The services that have instances without a path.
     #[serde(skip)]
     pub(super) pathless: Vec<String>,
@@ -106,6 +112,24 @@ impl PoolSnapshot {
     pub(super) fn path(&self) -> Option<&str> {
         self.route.as_ref().map(|route| route.path.as_str())
     }
+}
+
+/// The responses of a listener at one point in time.
+#[derive(Debug, Clone, Copy, serde::Serialize)]
+pub(super) struct ResponsesSnapshot {
+    /// The number of responses in each of the [`STATUS_CLASSES`].
+    #[serde(rename = "responses", serialize_with = "serialize_by_class")]
+    pub(super) counts: [u64; STATUS_CLASSES.len()],
+    /// The response times of the last minute, if it had any responses.
+    #[serde(rename = "response_times")]
+    pub(super) times: Option<ResponseTimes>,
+}
+
+fn serialize_by_class<S: serde::Serializer>(
+    counts: &[u64; STATUS_CLASSES.len()],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(STATUS_CLASSES.iter().zip(counts))
 }
 
 /// A service that has a path.
@@ -180,6 +204,7 @@ pub(super) fn listener_pool_snapshots(listener: &MonitoredListener) -> Vec<PoolS
     let default_pool = PoolSnapshot {
         can_have_backends: listener.routes.has_default_pool(),
         is_secure: listener.is_secure,
+        responses: Some(responses_snapshot(listener)),
         pathless: listener.routes.pathless_services(),
         rejections: (listener.pool.kind == Kind::Web)
             .then(|| listener.routes.rejections().summary()),
@@ -195,6 +220,18 @@ pub(super) fn listener_pool_snapshots(listener: &MonitoredListener) -> Vec<PoolS
         ..pool_snapshot(&route.pool, listener.listen)
     });
     std::iter::once(default_pool).chain(services).collect()
+}
+
+fn responses_snapshot(listener: &MonitoredListener) -> ResponsesSnapshot {
+    // The port answers a client with too many requests in flight before the proxy is called.
+    let clients = listener.pool.clients.as_ref();
+    let mut counts = listener.responses.counts();
+    counts[CLIENT_ERRORS] += clients.map_or(0, Clients::requests_refused);
+
+    ResponsesSnapshot {
+        counts,
+        times: listener.responses.recent_times(),
+    }
 }
 
 /// The state of a pool alone. The caller fills in the fields that describe its route or its
@@ -233,6 +270,7 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
             .filter_map(|backend| Some((backend.addr.to_string(), backend.name()?)))
             .collect(),
         rejections: None,
+        responses: None,
         pathless: Vec::new(),
         backends: backends
             .iter()

@@ -9,6 +9,37 @@ use crate::retry::start_closing_server;
 use crate::support::*;
 
 #[tokio::test]
+async fn status_classes_include_the_balancers_own_responses() {
+    let node = TestBackend::echo("a").await;
+    let fixture = Fixture::with_nodes(&[&node]).await;
+    let address = |kind| fixture.balancer.listen_addr(kind).unwrap();
+    send_http1(address(Kind::Node), get_request("/")).await;
+    // There is no web app, so the balancer answers with an error.
+    send_http1(address(Kind::Web), get_request("/")).await;
+
+    let stats_addr = fixture.balancer.stats_addr();
+    let (_, json) = send_http1(stats_addr, get_request("/stats.json")).await;
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let [nodes, web] = [&json["pools"][0], &json["pools"][1]];
+    assert_eq!(
+        [&nodes["responses"]["2xx"], &nodes["responses"]["5xx"]],
+        [1, 0]
+    );
+    assert_eq!([&web["responses"]["2xx"], &web["responses"]["5xx"]], [0, 1]);
+    assert!(nodes["response_times"].is_object(), "{nodes}");
+
+    let (_, page) = send_http1(stats_addr, get_request("/")).await;
+    assert!(
+        page.contains("<dt>5xx</dt><dd class=\"bad\">1</dd>"),
+        "{page}"
+    );
+    assert!(!page.contains("<dt>median</dt><dd>–"), "{page}");
+    let (_, metrics) = send_http1(stats_addr, get_request("/metrics")).await;
+    let line = "quorate_lb_responses_total{pool=\"web\",class=\"5xx\"} 1";
+    assert!(metrics.contains(line), "{metrics}");
+}
+
+#[tokio::test]
 async fn page_json_and_metrics_agree() {
     let a = TestBackend::echo("a").await;
     let b = TestBackend::echo("b").await;

@@ -26,6 +26,7 @@ BALANCER_LABELS = {
     "findings": ["code"],
     "client_connections": ["pool"],
     "rejected_announcements": ["pool"],
+    "responses_total": ["pool", "class"],
     "backend_info": [*POOL_LABELS, "backend", "name"],
     "backend_": [*POOL_LABELS, "backend"],
     "": POOL_LABELS,

@@ -1,11 +1,13 @@
 //! The stats page. A small script updates it; without scripts, the browser reloads it.
 //!
 //! The overview has one row for each service. `?service=NAME` shows the instances and paths of one.
+//! Links to the page's own files are relative, so that it works below a proxy's path prefix.
 //!
 //! A *pool* has the backends of a listener, or of one path (`route`) of a service. Instances
 //! register with *announcements*, which are leased keys. A `Finding` is a problem with a
 //! certificate.
 
+mod responses;
 mod tables;
 mod text;
 
@@ -38,8 +40,8 @@ pub(super) fn render_page(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\">\
          <noscript><meta http-equiv=\"refresh\" content=\"{REFRESH_S}\"></noscript>\
-         <title>Quorate balancer</title><link rel=\"stylesheet\" href=\"/style.css\">\
-         <script src=\"/live.js\" defer></script></head>\n<body>{header}<main>\
+         <title>Quorate balancer</title><link rel=\"stylesheet\" href=\"style.css\">\
+         <script src=\"live.js\" defer></script></head>\n<body>{header}<main>\
          <header><h1>Balancer</h1><p>version {} · up {}</p></header>\n",
         snapshot.version,
         format_duration(snapshot.uptime_s * 1000),
@@ -60,8 +62,8 @@ pub(super) fn render_page(
     }
 
     out.push_str(
-        "<footer><a href=\"/stats.json\">stats.json</a> <a href=\"/metrics\">metrics</a> \
-         <a href=\"/readyz\">readyz</a></footer></main></body></html>\n",
+        "<footer><a href=\"stats.json\">stats.json</a> <a href=\"metrics\">metrics</a> \
+         <a href=\"readyz\">readyz</a></footer></main></body></html>\n",
     );
     out
 }
@@ -82,7 +84,7 @@ fn render_header(snapshot: &Snapshot, links: Links<'_>) -> String {
     }
 
     format!(
-        "<header class=\"bar\"><a class=\"brand\" href=\"/\">{ICON}Quorate</a>\
+        "<header class=\"bar\"><a class=\"brand\" href=\"./\">{ICON}Quorate</a>\
          <nav aria-label=\"Quorate\">{nav_links}</nav>\
          <p class=\"host\"><span class=\"host-label\">Served by</span> <strong>{}</strong></p></header>\n",
         Escaped(&snapshot.host)
@@ -160,6 +162,9 @@ fn write_services_section(
         write_client_figures(out, pool);
     }
     out.push_str("</dl>\n");
+    if !pool.can_have_backends {
+        responses::write_responses(out, pool);
+    }
 
     if services.is_empty() {
         out.push_str("<p>No service has announced a path yet.</p>");
@@ -196,6 +201,7 @@ fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_
     }
     write_client_figures(out, pool);
     out.push_str("</dl>\n");
+    responses::write_responses(out, pool);
 
     if pool.backends.is_empty() {
         out.push_str("<p class=\"notice\">No backends found yet. Check that the names resolve, or that the service has been announced.</p>");
@@ -230,7 +236,7 @@ fn write_figure(out: &mut String, name: &str, value: &str, is_bad: bool) {
 fn write_service_details(out: &mut String, snapshot: &Snapshot, name: &str) {
     let _ = writeln!(
         out,
-        "<nav><a href=\"/\">All services</a></nav>\n<section><h2>{}</h2>",
+        "<nav><a href=\"./\">All services</a></nav>\n<section><h2>{}</h2>",
         Escaped(name)
     );
 
@@ -354,7 +360,11 @@ mod tests {
         ] {
             let links = Links {
                 host: "box",
-                published_ports: PublishedPorts { console, site },
+                published_ports: PublishedPorts {
+                    console,
+                    site,
+                    stats: None,
+                },
             };
             let page = render_page(&snapshot, &[], links, None);
             for url in urls {

@@ -119,7 +119,7 @@ fn write_service_row(out: &mut String, name: &str, service: &ServiceStats<'_>) {
     let name = Escaped(name);
     let _ = write!(
         out,
-        "<tr><th scope=\"row\"><a href=\"/?service={name}\">{name}</a><small>"
+        "<tr><th scope=\"row\"><a href=\"?service={name}\">{name}</a><small>"
     );
     for path in service
         .pools
