@@ -2,6 +2,8 @@
 
 import { toBytes } from "./text.js";
 
+/** The path below which a proxy serves the node, such as `/quorate`. Empty without one. */
+export const PATH_PREFIX = new URL("..", import.meta.url).pathname.slice(0, -1);
 /** How often a request is repeated after a login. */
 const ATTEMPTS_MAX = 3;
 /** The requests for which a user can log in without a leader. */
@@ -87,7 +89,7 @@ export const isAboutLogin = (refused) =>
   refused instanceof Refused && (refused.status === 401 || (refused.status === 400 && /user name is empty/.test(refused.message)));
 
 async function send(method, path, { body, headers, signal } = {}) {
-  const response = await fetch(path, {
+  const response = await fetch(PATH_PREFIX + path, {
     method,
     body,
     signal,

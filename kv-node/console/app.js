@@ -6,6 +6,7 @@ import { setClusterTime } from "./clock.js";
 import { h, keep, put, say, sentence, timeOfDay } from "./dom.js";
 import { guardFocus } from "./focus.js";
 import * as backups from "./backups.js";
+import * as clients from "./clients.js";
 import * as cluster from "./cluster.js";
 import * as holders from "./holders.js";
 import * as keys from "./keys.js";
@@ -13,12 +14,14 @@ import * as lesson from "./lesson.js";
 import * as members from "./members.js";
 import * as services from "./services.js";
 import * as users from "./users.js";
+import { abortWhenHidden, untilVisible } from "./visibility.js";
 
 const PAGES = [
   ["", "Cluster", cluster],
   ["keys", "Keys", keys],
   ["leases", "Leases & locks", holders],
   ["services", "Services", services],
+  ["clients", "Clients", clients],
   ["members", "Members", members],
   ["users", "Users", users],
   ["backups", "Backups", backups],
@@ -76,11 +79,8 @@ function refresh() {
 
 async function follow() {
   for (let attempts = 0; ; attempts++) {
-    // Browsers limit the connections to a site, so hidden pages have none.
-    if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
-    const ending = new AbortController();
-    const stop = () => document.hidden && ending.abort();
-    document.addEventListener("visibilitychange", stop);
+    await untilVisible();
+    const ending = abortWhenHidden();
     let watchdog;
     const heard = () => {
       clearTimeout(watchdog);
@@ -103,9 +103,9 @@ async function follow() {
       allowLogin();
     }
     clearTimeout(watchdog);
-    document.removeEventListener("visibilitychange", stop);
     frame();
     if (!ending.signal.aborted) await new Promise((done) => setTimeout(done, RETRY_MS));
+    ending.abort();
   }
 }
 

@@ -1,23 +1,17 @@
-// The first page: who leads, how far each member is, what is wrong, and what happened.
+// The first page: the whole system, who leads, how far each member is, what is wrong, and what happened.
 
-import { link } from "./address.js";
-import { etcd, request } from "./api.js";
+import { etcd } from "./api.js";
 import { ago, bytes, clockTime, command, grouped, h, keep, number, put, s, say, setCommand, span } from "./dom.js";
 import { charts } from "./charts.js";
 import { undo } from "./lesson.js";
 import { HEALTH, picture, word } from "./picture.js";
+import { keyLink, ranking } from "./ranking.js";
 import { adviceWithConnection, userForRemedies } from "./shell.js";
-import { visible } from "./text.js";
+import { systemCard } from "./system.js";
 import * as trace from "./trace.js";
-import { describeLeases, holderEntry, quotaEntry, sizeEntry } from "./usage.js";
 
 /** A figure that is older than this is greyed. */
 const OLD_MS = 3000;
-/** Pause between two requests for who loads the store, and how long one may take. */
-const USAGE_MS = 2000;
-const USAGE_WITHIN_MS = 15_000;
-/** Pause after a node has refused that request, or does not know it. */
-const USAGE_REFUSED_MS = 60_000;
 const DISARM = "quorate alarm disarm";
 
 export function open(root, app) {
@@ -37,13 +31,14 @@ export function open(root, app) {
     busiest: h("ul", { class: "busiest" }),
   };
   const way = trace.panel(() => nameOf(app.report, app.report.leader));
-  const load = usage();
+  const system = systemCard();
   const lesson = app.lesson.panel(app);
   if (lesson) root.append(lesson);
   root.append(
     h("header", { class: "state summary" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
     parts.problems,
     parts.alarms,
+    system.element,
     h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, parts.caption), h("section", { class: "card" }, parts.charts)),
     parts.members,
     h(
@@ -57,8 +52,6 @@ export function open(root, app) {
         h("section", { class: "card" }, h("h2", {}, "Hot keys"), parts.busiest),
       ),
     ),
-    // Last, because its height changes, and would move buttons away from under the pointer.
-    load.element,
   );
   // The tour refers to the cards, so a problem must not push them out of the window.
   if (lesson) parts.problems.before(parts.members);
@@ -70,8 +63,11 @@ export function open(root, app) {
       say(parts.archive, aboutArchive(report.archive));
       say(parts.standby, aboutStandby(report.standby));
       for (const line of [parts.learners, parts.archive, parts.standby]) line.hidden = !line.textContent;
-      problems(parts.problems, (report.detailed_problems ?? report.problems).map((problem) => inDemo(problem, app, report)), userForRemedies(report));
+      const findings = [...(report.detailed_problems ?? report.problems), ...(report.balancer_problems ?? [])];
+      findings.sort((a, b) => (a.severity !== "error") - (b.severity !== "error"));
+      problems(parts.problems, findings.map((problem) => inDemo(problem, app, report)), userForRemedies(report));
       parts.alarms.hidden = !report.alarms.length;
+      system.update(report);
       picture(parts.picture, app, report);
       parts.caption.hidden = report.leader === null;
       // Without a leader, this node only knows its own load.
@@ -82,7 +78,6 @@ export function open(root, app) {
         // By the clock of the node: that of the browser may differ.
         say(element.lastChild, ago(Math.max(0, report.at_unix_ms + app.age() - event.at_unix_ms))),
       );
-      load.update(app);
       ranking(parts.busiest, report.busiest.map(({ prefix, writes_per_s }) => ({ name: prefix, weight: writes_per_s, figure: `${number(writes_per_s)} writes/s` })), keyLink);
       const hidden = report.hides_busiest && "Requires the root role.";
       put(parts.busiest, "data-empty", report.leader === null ? "Unknown without a leader." : hidden || "No writes at the moment.");
@@ -93,10 +88,12 @@ export function open(root, app) {
 const nameOf = (report, id) => report.members.find((member) => member.id === id)?.name || id;
 
 function headline({ summary, detail }, app, report) {
-  say(summary, report.summary);
+  const { balancer_problems: balancerProblems = [] } = report;
+  const outage = balancerProblems.find(({ severity }) => severity === "error");
+  say(summary, outage ? `${outage.text}. ${report.summary}` : report.summary);
   // Without a report from the leader, nobody knows what can be lost.
-  const isAtRisk = report.problems.length > 0 || (!report.failure_tolerance && report.voters > 1);
-  const worst = report.leader === null || report.failure_tolerance < 0 ? "bad" : isAtRisk ? "warn" : "good";
+  const isAtRisk = report.problems.length > 0 || balancerProblems.length > 0 || (!report.failure_tolerance && report.voters > 1);
+  const worst = outage || report.leader === null || report.failure_tolerance < 0 ? "bad" : isAtRisk ? "warn" : "good";
   put(summary, "class", worst);
   const leader = report.leader === null ? "" : `${nameOf(report, report.leader)} leads in term ${number(report.term)} · `;
   say(detail, `${leader}as seen by ${nameOf(report, report.reported_by)}, ${ago(app.age())}`);
@@ -276,74 +273,7 @@ function log(strip, indexes, member, report) {
 const entry = (event) =>
   h(
     "li",
-    { class: event.kind },
+    { "data-kind": event.kind },
     h("span", {}, grouped(event.text)),
     h("time", { dateTime: new Date(event.at_unix_ms).toISOString(), title: clockTime(event.at_unix_ms) }),
   );
-
-const keyLink = (name) => h("a", { href: link(name) }, visible(name) || "all keys");
-const plain = (nameless) => (name) => h("span", { class: name ? "" : "soft" }, visible(name) || nameless);
-
-/** Fills a list with names, each with a figure and a bar for its weight. `label(name)` makes the element for a name. */
-function ranking(list, found, label) {
-  const top = Math.max(1, ...found.map(({ weight }) => weight));
-  const create = ({ name }) => h("li", {}, label(name), h("span", {}), h("i", {}));
-  keep(list, found, ({ name }) => name, create, (element, { weight, figure, percent }) => {
-    say(element.children[1], figure);
-    element.lastChild.style.width = `${percent ?? (weight / top) * 100}%`;
-    element.classList.toggle("gauge", percent !== undefined);
-  });
-}
-
-// --- Who loads the store ---------------------------------------------------------------------------------------------
-
-function rate({ name, reads_per_s, writes_per_s }) {
-  const parts = Object.entries({ reads: reads_per_s, writes: writes_per_s }).filter(([, value]) => value);
-  return { name, weight: reads_per_s + writes_per_s, figure: parts.map(([what, value]) => `${number(value)} ${what}/s`).join(" · ") };
-}
-
-const IDLE = "No requests at the moment.";
-/** Each with its title, its field, how to read an entry and show its name, and the text for an empty list. */
-const USAGE = [
-  ["Top users", "users", rate, plain("anonymous"), IDLE],
-  ["Top addresses", "addresses", rate, plain("unknown"), IDLE],
-  ["Top prefixes", "prefixes", rate, keyLink, IDLE],
-  ["Largest prefixes", "largest", sizeEntry, keyLink, "There are no keys yet."],
-  ["Watches by client", "watch_holders", holderEntry, plain("unknown"), "There are no watches."],
-  ["Leases by client", "lease_holders", holderEntry, plain("unknown"), "There are no leases."],
-  ["Fullest prefix quotas", "quotas", quotaEntry, keyLink, "No prefix has a quota."],
-];
-
-/** The card for administrators. It has no timer of its own, so it asks only while the page is open and gets reports. */
-function usage() {
-  const lists = USAGE.map(([title, , , , none]) => h("ul", { class: "busiest", "aria-label": title, "data-empty": none }));
-  const columns = USAGE.map(([title], at) => h("div", {}, h("h3", {}, title), lists[at]));
-  const leases = h("p", { class: "soft" });
-  columns[USAGE.findIndex(([, field]) => field === "largest")].append(leases);
-  const element = h("section", { class: "card usage", hidden: true }, h("h2", {}, "Top clients"), h("div", {}, columns));
-  let isKnown = false;
-  let due = 0;
-
-  async function load() {
-    due = Infinity;
-    try {
-      const found = await (await request("GET", "/v1/cluster/usage", { signal: AbortSignal.timeout(USAGE_WITHIN_MS) })).json();
-      USAGE.forEach(([, field, read, label], at) => ranking(lists[at], (found[field] ?? []).map(read), label));
-      say(leases, describeLeases(found.leases));
-      [isKnown, due] = [true, performance.now() + USAGE_MS];
-      element.classList.remove("stale");
-    } catch (error) {
-      // Behind a balancer, another node may know the request.
-      due = performance.now() + ([403, 404].includes(error.status) ? USAGE_REFUSED_MS : USAGE_MS);
-      element.classList.add("stale");
-    }
-  }
-
-  function update({ report, age }) {
-    put(element, "hidden", isKnown && !report.hides_busiest ? null : "");
-    // Each refusal would be a line in the audit log.
-    if (!report.hides_busiest && !document.hidden && age() < OLD_MS && performance.now() >= due) load();
-  }
-
-  return { element, update };
-}

@@ -8,6 +8,7 @@ import { oneTabStop } from "./focus.js";
 import { ages, between, deleted, writer } from "./history.js";
 import { matches, omitted, row, searchField, table } from "./table.js";
 import { fromBytes, visible } from "./text.js";
+import { untilVisible } from "./visibility.js";
 
 /** Interval at which the page is loaded again. */
 const REFRESH_MS = 3000;
@@ -251,7 +252,7 @@ export function open(root, app) {
 
   async function repeat() {
     while (isOpen) {
-      if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
+      await untilVisible();
       const searched = filter.value;
       try {
         await load();

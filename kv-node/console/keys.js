@@ -12,6 +12,7 @@ import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
 import { fromBytes, INVISIBLE, toBytes, visible } from "./text.js";
 import { editable, viewer } from "./value.js";
+import { abortWhenHidden, untilVisible } from "./visibility.js";
 
 /** Number of keys and folders that are loaded at a time. */
 const PAGE = 200;
@@ -238,29 +239,44 @@ export function open(root, app, address) {
     const requests = (readable?.map(toJson) ?? [rangeOf(followed)]).map((range) => ({ create_request: range }));
     changes.replaceChildren(h("li", { class: "soft" }, `Waiting for changes to ${followed ? `keys that begin with ${visible(followed)}` : "any key"} …`));
     const { signal } = watching;
-    while (requests.length && !signal.aborted) {
+    for (let isResumed = false; requests.length && !signal.aborted; isResumed = true) {
+      await untilVisible();
+      const connection = abortWhenHidden(signal);
       try {
-        for await (const answer of stream("watch", requests, signal)) {
+        for await (const answer of stream("watch", requests, connection.signal)) {
           if (answer.canceled) throw new Refused(403, { message: answer.cancel_reason });
+          // Changes may have been missed. The new watch reports all that follow this reload.
+          if (answer.created && isResumed) (later(), showLater());
           for (const event of answer.events ?? []) note(event);
           if (answer.events) later();
         }
       } catch (error) {
         if (!isTemporary(error)) return changes.prepend(h("li", { class: "bad" }, error.message));
+      } finally {
+        connection.abort();
       }
-      // The node has stopped, or the connection is lost.
+      if (document.hidden && !signal.aborted) addChange(h("li", { class: "soft" }, "Changes are not listed while this tab is hidden."));
+      // The node has stopped, the connection is lost, or the tab is hidden.
       await new Promise((done) => setTimeout(done, RETRY_MS));
-      // Changes may have been missed.
-      if (!signal.aborted) later();
     }
+  }
+
+  /** Reads the selected key again, once for many changes. */
+  function showLater() {
+    again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
+  }
+
+  /** @type {(item: HTMLElement) => void} */
+  function addChange(item) {
+    changes.prepend(item);
+    if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
   }
 
   function note({ type, kv }) {
     const key = decodeBytes(kv.key);
     const what = type === "DELETE" ? "deleted " : "written ";
-    changes.prepend(h("li", {}, h("strong", {}, what), visible(fromBytes(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${timeOfDay(clusterTime())}`)));
-    if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
-    if (selected && fromBytes(selected) === fromBytes(key)) again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
+    addChange(h("li", {}, h("strong", {}, what), visible(fromBytes(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${timeOfDay(clusterTime())}`)));
+    if (selected && fromBytes(selected) === fromBytes(key)) showLater();
   }
 
   async function create() {
@@ -474,6 +490,7 @@ async function countDown(element, id, isOver, ended) {
     }
     show();
     await new Promise((done) => setTimeout(done, LEASE_MS));
+    await untilVisible();
   }
   clearInterval(timer);
 }

@@ -7,6 +7,7 @@ import { events, isLoggedIn } from "./api.js";
 import { clusterTime } from "./clock.js";
 import { ago, duration, h, keep, keepFocus, number, put, say, setBusy, span, timeOfDay } from "./dom.js";
 import { nameForm } from "./register.js";
+import { abortWhenHidden, untilVisible } from "./visibility.js";
 
 const RETRY_MS = 1000;
 /** Without a leader or a new operation for this long, the checker waits. Elections take less. */
@@ -64,11 +65,12 @@ export function start(changed) {
 
   // Browsers keep pages that were left, and their connections. There can only be a few.
   let ending = null;
-  addEventListener("pagehide", () => ending.abort());
+  addEventListener("pagehide", () => ending?.abort());
 
   async function follow() {
     for (let failures = 0; failures < FAILURES_MAX || lesson.isKnown; failures++) {
-      ending = new AbortController();
+      await untilVisible();
+      ending = abortWhenHidden();
       try {
         for await (const demo of events("/events", ending.signal, { fetch: (path, signal) => ask("GET", path, signal) })) {
           if (demo.operations !== lesson.demo?.operations) lesson.workedAt = performance.now();
@@ -78,6 +80,9 @@ export function start(changed) {
       } catch {
         // The demo has ended, or is being started again.
       }
+      ending.abort();
+      // The tab has closed the stream itself, so the demo has not failed.
+      if (document.hidden) continue;
       lesson.demo = null;
       changed();
       await new Promise((done) => setTimeout(done, RETRY_MS));

@@ -119,10 +119,24 @@ export function picture(svg, app, report) {
     setAttribute(element, "transform", `translate(${x} ${y})`);
     setAttribute(element, "class", `dot ${member.role}${healthClassSuffix(member)}`);
     const [_circle, nameText, stateText, tooltip] = element.children;
-    drawName(nameText, member.name || "new");
+    drawName(nameText, shortName(member.name, members.map(({ name }) => name)) || "new");
     setText(tooltip, `${member.name || "new"}: ${word(member)}`);
     setText(stateText, word(member));
   });
+}
+
+/**
+ * A long name without its domain, and with only its last two words: `node-1` for Compose's
+ * `quorate-kv-node-1`. Each step is taken only if the members' names stay distinct.
+ * @type {(name: string, names: string[]) => string}
+ */
+function shortName(name, names) {
+  const withoutDomain = (text) => text.replace(/^(\D[^.]*)\..*/, "$1");
+  const lastWords = (text) => withoutDomain(text).replace(/^.*[-_](?=[a-z][^-_]*[-_][^-_]+$)/i, "");
+  if (name.length <= NAME_LIMITS.fontSizeTimesCharsMax / NAME_LIMITS.fontSizeMax) return name;
+
+  const shorten = [lastWords, withoutDomain].find((step) => new Set(names.map(step)).size === new Set(names).size);
+  return shorten ? shorten(name) : name;
 }
 
 /**
@@ -179,7 +193,8 @@ const createLine = () => svgElement("g", {}, svgElement("path"));
 /** A member's circle. A click scrolls to its card, and keeps the URL, which names the page. */
 const createMemberCircle = (member) => svgElement("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, svgElement("circle", { r: MEMBER_RADIUS }), svgElement("text", { y: -4 }), svgElement("text", { y: 10, class: "small" }), svgElement("title"));
 
-function showCard({ id }) {
+/** @type {(member: { id: string }) => void} */
+export function showCard({ id }) {
   const card = document.getElementById(`member-${id}`);
   card.scrollIntoView({ block: "center" });
   card.focus({ preventScroll: true });

@@ -1,7 +1,7 @@
 // Commands that people paste into a POSIX shell. crates/process/src/shell.rs does the same for the
 // command line.
 
-import { isLoggedIn, userName } from "./api.js";
+import { isLoggedIn, PATH_PREFIX, userName } from "./api.js";
 
 /** Characters that are not copied from a page as they are, or that a terminal acts on. */
 const HIDDEN_CHARACTER = /[\p{Cc}\p{Bidi_Control}\u200b\ufeff]|[^\S ]/u;
@@ -52,7 +52,7 @@ export function quorate(command, names, flag) {
 }
 
 /** A `curl` command line for this server, for names that cannot be command-line arguments. */
-export const curl = (path, flags) => `curl --fail-with-body ${isLoggedIn() ? '-H "Authorization: $TOKEN" ' : ""}${flags} ${shellWord(location.origin + path)}`;
+export const curl = (path, flags) => `curl --fail-with-body ${isLoggedIn() ? '-H "Authorization: $TOKEN" ' : ""}${flags} ${shellWord(location.origin + PATH_PREFIX + path)}`;
 
 /** A `curl` command line that calls a method of etcd's JSON gateway. */
 export const curlEtcd = (method, message) => curl(`/v3/${method}`, `-d ${shellWord(JSON.stringify(message))}`);
@@ -73,12 +73,18 @@ const CLIENT_COMMAND = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|s
 const DEFAULT_ORIGIN = /^http:\/\/(127\.0\.0\.1|localhost|\[::1\]):2379$/;
 
 /**
+ * The value of `--endpoints` for the server of this page. An endpoint cannot have a path, and the
+ * root of a proxy may lead to another cluster, so below a path prefix the user must fill it in.
+ */
+const ENDPOINT = PATH_PREFIX ? "HOST:PORT" : location.origin;
+
+/**
  * Adds `--endpoints` for the server of this page, and `--user`, to each client command in a line.
  * The user is by default the one who is logged in.
  * @type {(line: string, user?: string) => string}
  */
 export function withConnection(line, user = userName()) {
-  const endpointsFlag = DEFAULT_ORIGIN.test(location.origin) ? "" : `--endpoints ${shellWord(location.origin)} `;
+  const endpointsFlag = DEFAULT_ORIGIN.test(ENDPOINT) ? "" : `--endpoints ${shellWord(ENDPOINT)} `;
   const userFlag = user ? `--user=${shellWord(user)} ` : "";
   return line.replace(CLIENT_COMMAND, (match, program) => (program ? `${program} ${endpointsFlag}${userFlag}` : match));
 }

@@ -187,7 +187,7 @@ impl ConsoleFixture {
     /// How many milliseconds after its election the page showed the leader for which
     /// [`ConsoleFixture::start_leader_timer`] has waited.
     async fn leader_display_delay_ms(&self) -> f64 {
-        let script = "const times = [...document.querySelectorAll('.timeline .election time')].map((time) => Date.parse(time.dateTime));
+        let script = "const times = [...document.querySelectorAll('.timeline [data-kind=election] time')].map((time) => Date.parse(time.dateTime));
             const elected = times.findLast((time) => time >= window.timedFrom);
             return elected ? window.shownAt - elected : null";
         eventually("the election in the timeline", || async {
@@ -263,7 +263,7 @@ async fn an_election_and_a_partition_can_be_watched() {
         return;
     }
 
-    let console = ConsoleFixture::open(WITH_TOUR).await;
+    let console = ConsoleFixture::open_with_flags(WITH_TOUR, &["--ephemeral"]).await;
     let browser = &console.browser;
     browser.press("Next").await;
 
@@ -925,7 +925,7 @@ async fn only_administrators_see_who_loads_the_store() {
     browser.add_init_script(COUNT_USAGE_REQUESTS).await;
     // Leave the console first, so that the next navigation reloads it.
     browser.go("about:blank").await;
-    browser.go(&console.url("")).await;
+    browser.go(&console.url("clients")).await;
     console.log_in("root", "secret").await;
     browser
         .wait_for_element(
@@ -948,9 +948,7 @@ async fn only_administrators_see_who_loads_the_store() {
 
     browser.press("Log out").await;
     console.log_in("bob", "secret").await;
-    browser
-        .wait_for_element("//ul[starts-with(@data-empty, 'Requires the root role')]")
-        .await;
+    browser.wait_for_text("Requires the root role").await;
     let usage_script = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
     assert_eq!(browser.run(usage_script).await, json!([0, true]));
     console.stop().await;

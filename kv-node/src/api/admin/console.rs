@@ -33,6 +33,9 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 /// `quorate demo`, which is on the same machine.
 const DEMO_CONNECT_SOURCE: &str = " http://127.0.0.1:*";
 
+/// The target of the redirects from `/` and `/console`. A relative one keeps a proxy's path prefix.
+const CONSOLE_LOCATION: &str = "console/";
+
 const FILES: &[(&str, &str, &str)] = files![
     "index.html": "text/html; charset=utf-8",
     "raft.html": "text/html; charset=utf-8",
@@ -51,6 +54,10 @@ const FILES: &[(&str, &str, &str)] = files![
     "shell.js": "text/javascript",
     "table.js": "text/javascript",
     "cluster.js": "text/javascript",
+    "system.js": "text/javascript",
+    "clients.js": "text/javascript",
+    "ranking.js": "text/javascript",
+    "visibility.js": "text/javascript",
     "usage.js": "text/javascript",
     "picture.js": "text/javascript",
     "charts.js": "text/javascript",
@@ -78,7 +85,7 @@ pub(in crate::api) fn router(is_demo: bool) -> Router {
         .route("/", get(serve_root).options(|| async { StatusCode::OK }))
         .route(
             "/console",
-            get(|| async { Redirect::temporary("/console/") }),
+            get(|| async { Redirect::temporary(CONSOLE_LOCATION) }),
         )
         .route("/console/", get(serve_index))
         .route("/console/{name}", get(serve_file))
@@ -101,7 +108,7 @@ async fn serve_root(request: http::Request<axum::body::Body>) -> Response {
     let accept = request.headers().get(header::ACCEPT);
     let accepts_html = accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
     if accepts_html {
-        Redirect::temporary("/console/").into_response()
+        Redirect::temporary(CONSOLE_LOCATION).into_response()
     } else {
         probes::not_found(request).await
     }
