@@ -13,7 +13,9 @@ mod churn;
 mod clients;
 mod commands;
 mod console;
+mod console_network;
 mod console_services;
+mod console_system;
 mod containers;
 // Archives and standby clusters.
 mod copies;
@@ -27,6 +29,8 @@ mod elections;
 mod ending;
 mod erasing;
 mod etcdctl;
+// Warnings about stores that are open to other machines.
+mod exposure;
 // Watches and leases across leader failures.
 mod following;
 // Members that return with older or empty disks.

@@ -224,6 +224,22 @@ impl Browser {
         if is_success { Ok(value) } else { Err(value) }
     }
 
+    /// Opens an empty tab, which hides the current one, and returns its handle.
+    pub async fn open_tab(&self) -> String {
+        let tab = self
+            .send_command("window/new", json!({"type": "tab"}))
+            .await;
+        let handle = tab.unwrap()["handle"].as_str().unwrap().to_owned();
+        self.switch_to_tab(&handle).await;
+        handle
+    }
+
+    /// Shows the tab with this handle, and directs further commands to it.
+    pub async fn switch_to_tab(&self, handle: &str) {
+        let body = json!({"handle": handle});
+        self.send_command("window", body).await.unwrap();
+    }
+
     /// Goes to an address.
     pub async fn go(&self, url: &str) {
         self.send_command("url", json!({ "url": url }))

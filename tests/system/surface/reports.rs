@@ -153,6 +153,19 @@ async fn archive_and_standby_fields() -> Entries {
     entries
 }
 
+/// The fields about a balancer whose only web app has been killed.
+async fn balancer_fields() -> Entries {
+    let node = Node::start("").await;
+    let (web, _balancer) = node.start_web_and_balancer().await;
+    drop(web);
+
+    let required = [
+        ".balancers[].site.instances[].name",
+        ".balancer_problems[].code",
+    ];
+    collect_report_fields(&node, STATUS, &required, Load::Idle).await
+}
+
 /// Writes six revisions, one more than the limit in [`HISTORY`], and returns the fields of their
 /// history. The revisions cover each kind of author: a proxied client, an expired lease and a user.
 async fn history_fields() -> Entries {
@@ -188,17 +201,24 @@ async fn history_fields() -> Entries {
 async fn report_fields_match_the_listing() {
     // The scenarios run concurrently, because they mostly wait until their learner counts as dead.
     // With `--reap-after 0`, the learner is never removed.
-    let (mut entries, learner_kept, learner_removed, replication, history) = tokio::join!(
+    let (mut entries, learner_kept, learner_removed, replication, history, balancer) = tokio::join!(
         Box::pin(unhealthy_cluster_fields()),
         Box::pin(autopilot_fields("--reap-after 0", ".members[].next.why")),
         Box::pin(autopilot_fields("--reap-after 5s", ".decisions[].action")),
         Box::pin(archive_and_standby_fields()),
         Box::pin(history_fields()),
+        Box::pin(balancer_fields()),
     );
     entries.extend(
-        [learner_kept, learner_removed, replication, history]
-            .into_iter()
-            .flatten(),
+        [
+            learner_kept,
+            learner_removed,
+            replication,
+            history,
+            balancer,
+        ]
+        .into_iter()
+        .flatten(),
     );
     quorate_surface::check_against_listings(Kind::ReportFields, &entries).unwrap();
 }

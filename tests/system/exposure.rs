@@ -1,0 +1,95 @@
+//! The warnings of servers that let other machines use a store without credentials.
+
+use quorate_harness::{
+    Cluster, DEADLINE, Execute, Launcher, Process, client_command, eventually, reserve_ports,
+};
+
+const WARNING: &str = "authentication is disabled";
+
+async fn enable_auth(cluster: &Cluster) {
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        let mut command = client_command(&cluster.endpoints(), line);
+        command.run_async().await.assert_success();
+    }
+}
+
+/// Starts a balancer that listens for clients on `ip`, and returns it with that address.
+fn start_balancer(cluster: &Cluster, name: &str, ip: &str) -> (Process, String) {
+    let port = reserve_ports(2);
+    let address = format!("{ip}:{port}");
+    let arguments = [
+        "balancer".to_owned(),
+        format!("--seed={}", cluster.addresses()),
+        format!("--listen-client={address}"),
+        format!("--listen-stats=127.0.0.1:{}", port + 1),
+        "--user=root:secret".to_owned(),
+    ];
+    (Process::start(name, cluster.dir(), arguments), address)
+}
+
+/// Checks that a balancer has not warned by the time of its first report to the nodes.
+async fn assert_no_warning(cluster: &Cluster, name: &str, ip: &str) {
+    let (mut balancer, address) = start_balancer(cluster, name, ip);
+    let listed = format!("{}: uses", &address[ip.len()..]);
+    eventually("the balancer's report", || async {
+        let mut command = client_command(&cluster.endpoints(), "status --user root:secret");
+        let status = command.run_async().await.text();
+        status.contains(&listed).then_some(()).ok_or(status)
+    })
+    .await;
+
+    balancer.terminate(DEADLINE).await;
+    assert!(!balancer.log().contains(WARNING), "{}", balancer.log());
+}
+
+#[tokio::test]
+async fn balancer_warns_only_if_it_opens_a_store_without_authentication() {
+    let cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
+    let (balancer, address) = start_balancer(&cluster, "open", "0.0.0.0");
+    balancer
+        .wait_until_logged(&format!("anyone who can reach {address} (--listen-client)"))
+        .await;
+
+    assert!(!cluster.nodes[0].log().contains(WARNING));
+    assert_no_warning(&cluster, "local", "127.0.0.1").await;
+    enable_auth(&cluster).await;
+    assert_no_warning(&cluster, "protected", "0.0.0.0").await;
+}
+
+#[tokio::test]
+async fn node_warns_until_authentication_is_enabled() {
+    let mut cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).prepare();
+    let url = cluster.urls()[0].replace("127.0.0.1", "0.0.0.0");
+    let arguments = &mut cluster.nodes[0].program().arguments;
+    let flag_index = arguments
+        .iter()
+        .position(|argument| argument == "--listen-client-urls")
+        .unwrap();
+    arguments[flag_index + 1].clone_from(&url);
+    cluster.start_all();
+    cluster.ready().await;
+    cluster.nodes[0]
+        .wait_until_logged(&format!(
+            "anyone who can reach {url} (--listen-client-urls)"
+        ))
+        .await;
+
+    enable_auth(&cluster).await;
+    cluster.kill_all();
+    let first_run_bytes = cluster.nodes[0].log().len();
+    cluster.start_all();
+    let second_run = eventually("the restart", || async {
+        let log = cluster.nodes[0].log().split_off(first_run_bytes);
+        if log.contains("ready for clients") {
+            Ok(log)
+        } else {
+            Err(log)
+        }
+    })
+    .await;
+    assert!(!second_run.contains(WARNING), "{second_run}");
+}
