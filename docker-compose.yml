@@ -86,9 +86,12 @@ services:
 
   loadbalancer:
     <<: *quorate
+    # The name in the console and in `status`, where a container's ID would say nothing.
+    hostname: loadbalancer
     environment:
       QUORATE_CONSOLE_PORT: ${QUORATE_KV_PORT:-2379}
       QUORATE_SITE_PORT: ${QUORATE_HTTP_PORT:-8080}
+      QUORATE_STATS_PAGE_PORT: ${QUORATE_STATS_PORT:-8404}
       # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
       QUORATE_USER: ${QUORATE_BALANCER_USER:-}
       QUORATE_MAX_WRITES_PER_MINUTE: ${QUORATE_MAX_WRITES_PER_MINUTE:-}
