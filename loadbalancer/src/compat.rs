@@ -12,18 +12,18 @@ use futures::future::BoxFuture;
 use kv_client::Client;
 use kv_tls::ClientTls;
 
-use crate::access_log::AccessLog;
-use crate::args::{Args, Options};
+use crate::backend::health::Thresholds;
 use crate::balancer::{Balancer, StartError};
 use crate::check::CheckTiming;
 use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
 use crate::flags::AllFlags;
-use crate::health::Thresholds;
-use crate::login::Login;
-use crate::public::{ExplicitAddresses, PublicFlags};
-use crate::resolve::Resolve;
-use crate::tls::ClientRestrictions;
+use crate::flags::args::{Args, Options};
+use crate::flags::public::{ExplicitAddresses, PublicFlags};
+use crate::flags::tls::ClientRestrictions;
+use crate::telemetry::access_log::AccessLog;
 use crate::upstream::Limits;
+use crate::upstream::login::Login;
+use crate::upstream::resolve::Resolve;
 
 /// Configuration of a balancer.
 #[derive(Debug, Clone)]

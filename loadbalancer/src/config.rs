@@ -11,14 +11,14 @@ use std::time::Duration;
 use kv_client::Client;
 use kv_tls::{ClientTls, ServerTls};
 
-use crate::access_log::AccessLog;
+use crate::backend::health::Thresholds;
 use crate::check::CheckTiming;
-use crate::client_info::AddressRange;
-use crate::files::Files;
-use crate::health::Thresholds;
-use crate::login::Login;
-use crate::seed::Seed;
+use crate::request::client_info::AddressRange;
+use crate::response::files::Files;
+use crate::telemetry::access_log::AccessLog;
 use crate::upstream::Limits;
+use crate::upstream::login::Login;
+use crate::upstream::seed::Seed;
 
 /// Limits of one listener.
 #[derive(Debug, Clone, Copy)]

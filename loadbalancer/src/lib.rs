@@ -7,93 +7,63 @@
 //!   if it is safe to repeat. If no backend answers, the client learns whether the request may have
 //!   been executed.
 //!
-//! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool`
-//! (chooses a backend) → `upstream` (connection) → `body` (response). In the background,
-//! `discovery` and `services` find backends, and `check` and `health` decide which ones are usable.
-//! `stats` reports on everything, and `reporter` sends a summary to the nodes.
+//! A request passes through `kv_serve`, `proxy`, `routes` (which chooses a service), `cache`,
+//! `forward`, `pool` (which chooses a `backend`) and `upstream` (its connections). `request` and
+//! `response` have the messages themselves.
+//!
+//! In the background, `discovery` and `services` find backends, `cluster` keeps out the nodes of
+//! other clusters, and `check` decides which backends are usable. `telemetry` measures, and `stats`
+//! reports. `flags` turns the command line into the `config` with which `balancer` starts it all.
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod access_log;
-mod args;
 mod backend;
 mod balancer;
-mod body;
-mod budget;
 mod cache;
 mod check;
-mod client_info;
 mod cluster;
 pub mod commands;
 mod compat;
 mod config;
 mod discovery;
-mod error_page;
-mod error_response;
-mod exposure;
-mod failing_paths;
-mod files;
 mod flags;
 mod forward;
-mod grpc_status;
-mod headers;
-mod health;
-mod histogram;
-mod history;
-mod listener;
-mod login;
-mod members;
 mod pool;
-mod protocol;
 mod proxy;
-mod public;
-mod redirect;
-mod replay;
-mod reporter;
-mod request_path;
-mod request_trace;
-mod resend;
-mod resolve;
-mod responses;
-mod round_robin;
-mod route_path;
+mod request;
+mod response;
 mod routes;
-mod seed;
-mod service_health;
 mod services;
-mod shares;
 mod stats;
-mod tasks;
-mod terms;
-mod tls;
+mod telemetry;
 mod upstream;
 
-pub use access_log::{AccessLog, Format};
-pub use args::Options;
 pub use backend::Kind;
 pub use balancer::{Balancer, StartError};
 pub use check::CheckTiming;
-pub use client_info::{AddressRange, InvalidRange};
 pub use compat::{Config, run};
 pub use config::{ListenerLimits, PoolConfig, Redirect};
+pub use flags::args::Options;
+pub use request::client_info::{AddressRange, InvalidRange};
+pub use telemetry::access_log::{AccessLog, Format};
 // A directory of static files that are served below a path.
-pub use files::Files;
-pub use health::{State, Thresholds};
+pub use backend::health::{State, Thresholds};
+pub use response::files::Files;
 // The user as whom the balancer authenticates to the storage nodes.
-pub use login::Login;
-pub use resolve::Resolve;
+pub use upstream::login::Login;
+pub use upstream::resolve::Resolve;
 // The host and port of a backend.
-pub use seed::Seed;
+pub use flags::tls::TlsArgs;
 pub use stats::{BackendSnapshot, PoolSnapshot, Snapshot, Stats};
-pub use tls::TlsArgs;
 pub use upstream::Limits;
+pub use upstream::seed::Seed;
 
 /// The command line of `quorate balancer`.
 pub mod cli {
-    pub use crate::args::{Args, Options};
-    pub use crate::client_info::{AddressRange, InvalidRange};
     pub use crate::compat::Flags;
+    pub use crate::flags::args::{Args, Options};
+    pub use crate::request::client_info::{AddressRange, InvalidRange};
 }
 
 /// For the program `quorate`, and for tests. Not part of the public interface.

@@ -10,7 +10,8 @@ use crate::settings::clean as trim_and_unquote;
 /// The former and the current path of a module within its crate.
 type ModuleMove = (&'static str, &'static str);
 
-/// Modules that log and have moved, by crate. Filters may still name the former path.
+/// Modules that log and have moved, by crate. Filters may still name the former path. Later moves
+/// are not added, because module paths are not part of the compatibility promise.
 const MOVED_MODULES: &[(&str, &[ModuleMove])] = &[
     ("kv_archive", &[("ship", "shipper")]),
     ("kv_node", MOVED_NODE_MODULES),

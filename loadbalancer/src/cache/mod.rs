@@ -21,8 +21,8 @@ use http::{HeaderValue, Method, Response, Uri};
 use http_body::Body;
 use tokio::sync::Semaphore;
 
-use crate::error_response::ProxyError;
-use crate::request_path::without_dot_segments;
+use crate::request::path::without_dot_segments;
+use crate::response::error::ProxyError;
 pub(crate) use page::CacheLookup;
 use page::CachedPage;
 pub(crate) use recording::RecordingBody;

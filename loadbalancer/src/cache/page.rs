@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use tokio::time::Instant;
 
 use super::rules::{self, Freshness};
-use crate::client_info::ClientInfo;
+use crate::request::client_info::ClientInfo;
 
 /// The header that marks a response as a cache hit (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");

@@ -9,8 +9,8 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 
-use crate::client_info::is_client_address_header;
-use crate::headers::comma_separated_values;
+use crate::request::client_info::is_client_address_header;
+use crate::request::headers::comma_separated_values;
 
 /// The longest time for which a response is cached. Services can allow years, if they expect to
 /// purge their caches after a deployment. This cache cannot be purged.

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use proptest::prelude::*;
 
 use super::*;
-use crate::client_info::ClientInfo;
+use crate::request::client_info::ClientInfo;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 

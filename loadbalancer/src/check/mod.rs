@@ -20,9 +20,9 @@ use tokio::sync::{Notify, watch};
 use self::probe::Probe;
 use crate::backend::{Backend, Kind, LastCheck};
 use crate::cluster::ClusterSelector;
-use crate::login::{Login, is_auth_error};
 use crate::services::{HealthPath, protocol_name};
 use crate::upstream::Dialer;
+use crate::upstream::login::{Login, is_auth_error};
 
 /// A healthy node is asked for its ids again after this many checks, because another node may have
 /// taken over its address.

@@ -23,9 +23,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::backend::{Kind, LastCheck};
-use crate::protocol::Protocol;
 use crate::services::HealthPath;
 use crate::upstream::Dialer;
+use crate::upstream::protocol::Protocol;
 
 /// How much of a response body is read. The limit is high because error pages can be large, and a
 /// server logs an error if its response is cut off.

@@ -11,10 +11,10 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use kv_tls::{Allowed, ClientFiles, ClientTls, Flags, TlsError};
 
 use crate::check;
-use crate::resolve::{Resolve, SystemResolver};
-use crate::seed::Seed;
 use crate::services::ParsedAnnouncement;
 use crate::upstream::Dialer;
+use crate::upstream::resolve::{Resolve, SystemResolver};
+use crate::upstream::seed::Seed;
 
 /// How many addresses of a host name are tried.
 const ADDRESSES_MAX: usize = 4;

@@ -15,6 +15,7 @@
 //! key in the store with the address of one instance of a service.
 
 mod names;
+pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,18 +30,18 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::names::NameCache;
+use crate::backend::health::{State, Thresholds};
 use crate::backend::{Backend, Kind};
 use crate::check::{self, HealthChecks};
 use crate::cluster::ClusterSelector;
-use crate::health::{State, Thresholds};
-use crate::login::Login;
-use crate::members::{Member, MemberSource, can_be_member_addr, is_balancer_addr};
+use crate::cluster::members::{Member, MemberSource, can_be_member_addr, is_balancer_addr};
 use crate::pool::{BACKENDS_MAX, Pool};
-use crate::resolve::Resolve;
-use crate::seed::Seed;
 use crate::services::{
     Announcements, HealthPath, ParsedAnnouncement, RejectedPart, Rejection, Rejections,
 };
+use crate::upstream::login::Login;
+use crate::upstream::resolve::Resolve;
+use crate::upstream::seed::Seed;
 use crate::upstream::{Dialer, Limits};
 
 /// Timeout for asking a node that fails its health checks for its member list. It is short, because

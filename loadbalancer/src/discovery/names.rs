@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 
-use crate::resolve::Resolve;
-use crate::seed::Seed;
+use crate::upstream::resolve::Resolve;
+use crate::upstream::seed::Seed;
 
 /// Number of names that are resolved at the same time, so that those without an answer do not add
 /// up their timeouts.

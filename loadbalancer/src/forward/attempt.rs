@@ -19,15 +19,15 @@ use tokio_util::sync::CancellationToken;
 use super::hold::CallHold;
 use super::streams;
 use crate::backend::{Backend, Kind};
-use crate::body::BodySource;
-use crate::budget::RetryBudget;
-use crate::client_info::ClientInfo;
-use crate::error_response::ErrorFormat;
-use crate::headers::{self, ForwardedRequest};
 use crate::pool::Pool;
-use crate::protocol::Protocol;
-use crate::replay::{ReplayBody, ReplayBuffer, UploadProgress};
-use crate::resend;
+use crate::pool::retry_budget::RetryBudget;
+use crate::request::client_info::ClientInfo;
+use crate::request::headers::{self, ForwardedRequest};
+use crate::request::replay::{ReplayBody, ReplayBuffer, UploadProgress};
+use crate::request::resend;
+use crate::response::body::BodySource;
+use crate::response::error::ErrorFormat;
+use crate::upstream::protocol::Protocol;
 use crate::upstream::{ReusePolicy, UpstreamError, open_tunnel};
 
 /// A request from a client, with the properties that decide how it is sent and retried.

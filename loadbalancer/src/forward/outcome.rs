@@ -9,12 +9,12 @@ use h2::Reason;
 use http::StatusCode;
 
 use super::attempt::ClientRequest;
+use crate::backend::health::FailureKind;
 use crate::backend::{Backend, Kind};
-use crate::health::FailureKind;
 use crate::pool::Pool;
-use crate::protocol::Protocol;
-use crate::replay::UploadProgress;
+use crate::request::replay::UploadProgress;
 use crate::upstream::UpstreamError;
+use crate::upstream::protocol::Protocol;
 
 /// Records that a backend has responded.
 pub(super) fn record_response(

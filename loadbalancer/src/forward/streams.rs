@@ -7,7 +7,7 @@ use http::{HeaderMap, Method};
 use kv_proto::Method as Rpc;
 use kv_proto::internals::retry::is_open_ended;
 
-use crate::headers::EVENT_STREAM;
+use crate::request::headers::EVENT_STREAM;
 
 const HEALTH_WATCH_PATH: &str = "/grpc.health.v1.Health/Watch";
 

@@ -5,8 +5,11 @@
 //! web apps and other services. The *peer* is the other end of a connection, which may be a trusted
 //! proxy, and the *client* is the original sender of a request.
 
+pub(crate) mod listener;
+pub(crate) mod service_health;
 mod startup;
 mod target;
+mod write_limit;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,27 +22,27 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use tokio_util::sync::CancellationToken;
 
+use self::service_health::ServiceHealth;
 use self::startup::StartupPeriod;
-use crate::access_log::{AccessLog, LoggedBody, PendingLine};
+use self::write_limit::WriteLimit;
 use crate::backend::Kind;
-use crate::body::ProxyBody;
 use crate::cache::{Cache, CacheLookup, CacheSlot, RecordingBody};
-use crate::client_info::{AddressRange, ClientInfo};
-use crate::error_page::Advice;
-use crate::error_response::{
+use crate::forward::{self, ClientRequest, deliver};
+use crate::pool::Pool;
+use crate::request::client_info::{AddressRange, ClientInfo};
+use crate::request::headers;
+use crate::request::replay::ReplayBuffer;
+use crate::request::resend::SavedForm;
+use crate::request::trace::RequestTrace;
+use crate::response::body::ProxyBody;
+use crate::response::error::{
     ErrorFormat, ProxyError, error_page_response, error_response, event_source_error_response,
     rate_limited_response,
 };
-use crate::forward::{self, ClientRequest, deliver};
-use crate::headers;
-use crate::pool::Pool;
-use crate::public::WriteLimit;
-use crate::redirect::{redirect_to_https, redirect_to_https_host};
-use crate::replay::ReplayBuffer;
-use crate::request_trace::RequestTrace;
-use crate::resend::SavedForm;
+use crate::response::error_page::Advice;
+use crate::response::redirect::{redirect_to_https, redirect_to_https_host};
 use crate::routes::{RouteTarget, Routes};
-use crate::service_health::{self, ServiceHealth};
+use crate::telemetry::access_log::{AccessLog, LoggedBody, PendingLine};
 
 /// Lists the proxies that a request has passed through (RFC 8586).
 const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::health::State;
+use crate::backend::health::State;
 use crate::pool::Pool;
 use crate::routes::{RouteTarget, Routes};
 

@@ -7,8 +7,8 @@ use http::header::HOST;
 use http::request::Parts;
 use http::{Method, Uri, Version};
 
-use crate::error_response::ProxyError;
-use crate::request_path::{self, AmbiguousPath};
+use crate::request::path::{self, AmbiguousPath};
+use crate::response::error::ProxyError;
 use crate::routes::{RouteTarget, Routes};
 
 /// The path by which a request is routed. `OPTIONS *` concerns the whole site.
@@ -37,7 +37,7 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
     }
 
     // A path is ambiguous if backends could interpret it as belonging to different routes.
-    let path = request_path::normalize(uri.path(), |path| routes.find(path).map(RouteIdentity));
+    let path = path::normalize(uri.path(), |path| routes.find(path).map(RouteIdentity));
     let path = path.map_err(|AmbiguousPath| ProxyError::AmbiguousPath)?;
 
     // `http://host?query` has an empty path, which `Uri::path` shows as a slash.

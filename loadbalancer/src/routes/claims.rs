@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::route_path::{Path, covering_prefixes, paths_below};
+use crate::request::route_path::{Path, covering_prefixes, paths_below};
 use crate::services::{AnnouncementChange, Announcements};
 
 /// The instances and reservations that name each path. It is updated incrementally, so a change

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::files::Files;
 use crate::pool::Pool;
-use crate::route_path::{Path, covering_prefixes};
+use crate::request::route_path::{Path, covering_prefixes};
+use crate::response::files::Files;
 use crate::services::{AnnouncementChange, ParsedAnnouncement, Rejections};
 
 /// A path and the service that it belongs to.

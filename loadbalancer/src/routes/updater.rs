@@ -18,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::claims::PathClaims;
 use super::table::{Route, Routes};
 use crate::pool::Pool;
-use crate::route_path::{Path, paths_below};
+use crate::request::route_path::{Path, paths_below};
 use crate::services::{AnnouncementChange, Announcements, RejectedPart, Rejection, run_blocking};
 
 /// How long a path is kept after its last claim has disappeared.

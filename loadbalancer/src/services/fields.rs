@@ -17,7 +17,7 @@ use kv_process::plain::is_control;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::protocol::Protocol;
+use crate::upstream::protocol::Protocol;
 
 /// The largest announcement: more than a store accepts by default.
 const BYTES_MAX: usize = 2 << 20;

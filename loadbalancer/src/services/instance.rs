@@ -11,9 +11,9 @@ use kv_proto::mvccpb::KeyValue;
 use kv_tls::address::{Address, AddressError};
 
 use super::fields::{AnnouncementFields, FieldsError, HealthPath};
-use crate::protocol::Protocol;
-use crate::route_path::{InvalidPath, Path};
-use crate::seed::Seed;
+use crate::request::route_path::{InvalidPath, Path};
+use crate::upstream::protocol::Protocol;
+use crate::upstream::seed::Seed;
 
 /// The prefix of the keys of all services.
 pub(crate) const SERVICES_PREFIX: &str = "services/";

@@ -18,7 +18,7 @@ use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::instance::{ParsedAnnouncement, parse_announcement, service_name_from_key};
 use super::rejections::{RejectedPart, Rejection, Rejections};
-use crate::seed::Seed;
+use crate::upstream::seed::Seed;
 
 /// Maximum number of keys.
 pub(super) const KEYS_MAX: u32 = 1 << 16;

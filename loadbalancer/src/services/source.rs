@@ -17,7 +17,7 @@ use kv_client::internals::single_node_client;
 use crate::backend::Backend;
 use crate::cluster::ClusterSelector;
 use crate::pool::Pool;
-use crate::seed::Seed;
+use crate::upstream::seed::Seed;
 
 /// Interval at which the node in use is compared with the others.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);

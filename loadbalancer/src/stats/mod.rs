@@ -8,6 +8,7 @@ mod json;
 mod links;
 mod prometheus;
 mod report;
+pub(crate) mod reporter;
 mod service;
 mod snapshot;
 
@@ -25,8 +26,8 @@ pub(crate) use self::report::ReportBuilder;
 pub(crate) use self::snapshot::MonitoredListener;
 use self::snapshot::listener_pool_snapshots;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
-use crate::body::ProxyBody;
-use crate::error_response::local_response;
+use crate::response::body::ProxyBody;
+use crate::response::error::local_response;
 
 /// For this long after its start, a balancer is ready only if both nodes and web apps are usable
 /// (as far as they are configured). Afterwards, either kind is enough.

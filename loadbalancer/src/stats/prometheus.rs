@@ -16,9 +16,9 @@ use metrics_exporter_prometheus::formatting::{
 
 use super::certificates::{CertificateReport, FINDING_CODES};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
-use crate::health::State;
-use crate::histogram::BUCKET_BOUNDS_US;
-use crate::responses::STATUS_CLASSES;
+use crate::backend::health::State;
+use crate::telemetry::histogram::BUCKET_BOUNDS_US;
+use crate::telemetry::responses::STATUS_CLASSES;
 
 /// Only the samples of a histogram have a suffix after the name of their metric.
 const NO_SUFFIX: Option<&str> = None;
@@ -370,8 +370,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::backend::health::Thresholds;
     use crate::backend::{Backend, Kind};
-    use crate::health::Thresholds;
     use crate::pool::Pool;
     use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;

@@ -12,8 +12,8 @@ use super::links::PublishedPorts;
 use super::service::{InstanceStats, ServiceStats};
 use super::snapshot::{PoolSnapshot, Snapshot};
 use crate::backend::Kind;
-use crate::health::State;
-use crate::responses::SERVER_ERRORS;
+use crate::backend::health::State;
+use crate::telemetry::responses::SERVER_ERRORS;
 
 /// How long after the balancer's start a site may wait for its first web app.
 const SITE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::snapshot::{BackendSnapshot, CheckSnapshot, PoolSnapshot};
-use crate::health::State;
+use crate::backend::health::State;
 
 /// The pools of one service, or the pool of a listener.
 #[derive(Debug)]

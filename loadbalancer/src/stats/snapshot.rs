@@ -11,12 +11,12 @@ use std::time::Duration;
 use kv_client::Circuit;
 use kv_serve::Clients;
 
+use crate::backend::health::State;
 use crate::backend::{Backend, Kind};
-use crate::health::State;
 use crate::pool::Pool;
-use crate::responses::{CLIENT_ERRORS, ResponseStats, ResponseTimes, STATUS_CLASSES};
 use crate::routes::Routes;
 use crate::services::RejectionSummary;
+use crate::telemetry::responses::{CLIENT_ERRORS, ResponseStats, ResponseTimes, STATUS_CLASSES};
 
 /// A client listener, with its pool and the services that have a path.
 #[derive(Debug)]
@@ -105,7 +105,10 @@ pub struct PoolSnapshot {
     pub(super) is_secure: bool,
     /// The histogram of request durations: cumulative bucket counts, and the sum in microseconds.
     #[serde(skip)]
-    pub(super) duration: ([u64; crate::histogram::BUCKET_BOUNDS_US.len() + 1], u64),
+    pub(super) duration: (
+        [u64; crate::telemetry::histogram::BUCKET_BOUNDS_US.len() + 1],
+        u64,
+    ),
 }
 
 impl PoolSnapshot {

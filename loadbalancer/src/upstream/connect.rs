@@ -8,7 +8,7 @@ use kv_tls::{Alpn, ClientTls, Connector, Stream};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::protocol::Protocol;
+use crate::upstream::protocol::Protocol;
 
 /// Why connecting failed. Cheap to copy, because all requests that wait for the same attempt share
 /// its result.

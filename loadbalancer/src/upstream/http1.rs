@@ -20,8 +20,8 @@ use super::early_response::EarlyResponseStream;
 use super::{
     ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits, ReusePolicy, UpstreamError,
 };
-use crate::headers::{KEEP_ALIVE, comma_separated_values};
-use crate::replay::{ReplayBody, ReplayBuffer};
+use crate::request::headers::{KEEP_ALIVE, comma_separated_values};
+use crate::request::replay::{ReplayBody, ReplayBuffer};
 
 /// Maximum size of the head of a response.
 const HEAD_BYTES_MAX: usize = 64 << 10;

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 
 use super::{ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits};
-use crate::protocol::Protocol;
+use crate::upstream::protocol::Protocol;
 
 /// Flow-control window of a stream: how much a backend can send before the client has read it.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;

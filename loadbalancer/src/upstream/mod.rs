@@ -14,6 +14,10 @@ mod connect;
 mod early_response;
 mod http1;
 mod http2;
+pub(crate) mod login;
+pub(crate) mod protocol;
+pub(crate) mod resolve;
+pub(crate) mod seed;
 mod stream;
 mod tunnel;
 

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::UpstreamError;
 use super::http2::{Http2Connection, StreamGuard};
-use crate::replay::ReplayBody;
+use crate::request::replay::ReplayBody;
 
 /// This many bytes of a body are passed to the connection without waiting for capacity, so that the
 /// head and a small body are sent in one packet. The connection still respects the backend's

@@ -12,8 +12,8 @@ use kv_client::Announcement;
 use kv_proto::mvccpb::KeyValue;
 
 use crate::commands::probe::{ProbeArgs, parse_duration};
-use crate::seed::Seed;
 use crate::services::{self, ParsedAnnouncement};
+use crate::upstream::seed::Seed;
 
 /// Arguments of `quorate announce`.
 #[derive(Debug, Clone, clap::Args)]

@@ -27,8 +27,8 @@ pub use self::child::run_helper;
 use self::signals::SignalListener;
 use super::probe::Probe;
 use super::services::fetch_warnings;
-use crate::seed::Seed;
 use crate::services::ParsedAnnouncement;
+use crate::upstream::seed::Seed;
 
 /// Pause between two checks of an instance that has not been healthy yet.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

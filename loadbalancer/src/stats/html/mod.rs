@@ -277,8 +277,8 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
+    use crate::backend::health::{FailureKind, Thresholds};
     use crate::backend::{Backend, LastCheck};
-    use crate::health::{FailureKind, Thresholds};
     use crate::pool::Pool;
     use crate::stats::links::PublishedPorts;
     use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use super::text::format_count;
-use crate::histogram::BUCKET_BOUNDS_US;
-use crate::responses::{CLIENT_ERRORS, ResponseTimes, SERVER_ERRORS, STATUS_CLASSES};
 use crate::stats::snapshot::PoolSnapshot;
+use crate::telemetry::histogram::BUCKET_BOUNDS_US;
+use crate::telemetry::responses::{CLIENT_ERRORS, ResponseTimes, SERVER_ERRORS, STATUS_CLASSES};
 
 /// Writes two lists of figures, if the pool is that of a listener.
 pub(super) fn write_responses(out: &mut String, pool: &PoolSnapshot) {

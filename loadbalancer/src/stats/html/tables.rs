@@ -8,7 +8,7 @@
 use std::fmt::Write as _;
 
 use super::text::{Escaped, format_count, format_duration, format_latency, write_rate_chart};
-use crate::health::State;
+use crate::backend::health::State;
 use crate::services::{CauseSummary, RejectedPart, RejectionSummary};
 use crate::stats::service::{InstanceStats, ServiceStats};
 use crate::stats::snapshot::{CheckSnapshot, PoolSnapshot};

@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 
 use kv_process::plain::{Plain, is_control};
 
-use crate::history;
+use crate::telemetry::history;
 
 /// Width and height of the chart of requests per second, in pixels.
 const CHART_SIZE_PX: (u32, u32) = (120, 24);

@@ -1,0 +1,178 @@
+//! Static files, served by the balancer itself.
+
+use std::ffi::OsStr;
+use std::path::{self, PathBuf};
+use std::str::FromStr;
+
+use http::header::{CACHE_CONTROL, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt, Empty};
+use percent_encoding::percent_decode_str;
+use tower_http::services::ServeDir;
+use tower_http::services::fs::ServeFileSystemResponseBody;
+
+use crate::request::route_path::{InvalidPath, Path};
+use crate::response::body::ProxyBody;
+use crate::response::error::{ProxyError, local_response};
+
+/// A folder whose files are served below a path.
+#[derive(Debug, Clone)]
+pub struct Files {
+    /// The prefix of the request paths, such as `/assets`.
+    pub path: Path,
+    dir: PathBuf,
+}
+
+/// Why a text does not describe [`Files`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FilesError {
+    /// The path or the folder is missing.
+    #[error("expected a path and a directory, such as /assets=./public")]
+    Incomplete,
+    /// There is no such folder.
+    #[error("{} is not a directory", .0.display())]
+    NoFolder(PathBuf),
+    /// The path is invalid.
+    #[error(transparent)]
+    Path(#[from] InvalidPath),
+}
+
+impl FromStr for Files {
+    type Err = FilesError;
+
+    /// Reads `/assets=./public`.
+    fn from_str(text: &str) -> Result<Files, FilesError> {
+        let (path, dir) = text.split_once('=').ok_or(FilesError::Incomplete)?;
+        let dir = path::absolute(dir).map_err(|_| FilesError::Incomplete)?;
+        if !dir.is_dir() {
+            return Err(FilesError::NoFolder(dir));
+        }
+
+        Ok(Files {
+            path: path.parse()?,
+            dir,
+        })
+    }
+}
+
+impl Files {
+    /// Serves a file. In place of a folder, that is its `index.html`.
+    ///
+    /// # Errors
+    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::FileMethodNotAllowed`] for
+    /// methods other than GET and HEAD.
+    pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, ProxyError> {
+        if parts.method != Method::GET && parts.method != Method::HEAD {
+            return Err(ProxyError::FileMethodNotAllowed);
+        }
+        if self.path.strip_route_prefix(parts.uri.path()) == Some("") {
+            // The request is for the folder itself, without a slash at the end. Relative links in
+            // its `index.html` need that slash.
+            return Ok(redirect_with_trailing_slash(&parts.uri));
+        }
+        if !self.is_servable(parts.uri.path()).await {
+            return Err(ProxyError::NoFile);
+        }
+
+        let response = self.read_file(parts).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Err(ProxyError::NoFile);
+        }
+        if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
+            // `ServeDir` redirects to add a slash to a subfolder, but its location lacks the
+            // prefix.
+            return Ok(redirect_with_trailing_slash(&parts.uri));
+        }
+
+        let mut response =
+            response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()));
+        let headers = response.headers_mut();
+        headers.insert(
+            "x-content-type-options",
+            HeaderValue::from_static("nosniff"),
+        );
+        // Browsers revalidate each time, and get status 304 unless the file has changed.
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+        Ok(response)
+    }
+
+    /// Passes a request to [`ServeDir`], and repeats it without `Range` if `If-Range` is outdated.
+    async fn read_file(
+        &self,
+        parts: &Parts,
+    ) -> Result<Response<ServeFileSystemResponseBody>, ProxyError> {
+        let mut headers = parts.headers.clone();
+        loop {
+            let mut request = Request::new(Empty::<bytes::Bytes>::new());
+            *request.method_mut() = parts.method.clone();
+            *request.uri_mut() = self.relative_uri(&parts.uri).ok_or(ProxyError::NoFile)?;
+            *request.headers_mut() = headers.clone();
+            let response = ServeDir::new(&self.dir)
+                .try_call(request)
+                .await
+                .map_err(|error| {
+                    tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
+                    ProxyError::NoFile
+                })?;
+
+            // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole
+            // file if it has changed.
+            let if_range = headers.remove(IF_RANGE);
+            let is_unchanged =
+                if_range.is_none_or(|date| response.headers().get(LAST_MODIFIED) == Some(&date));
+            // The repeated request has neither `If-Range` nor `Range`, so the loop ends with it.
+            if is_unchanged || headers.remove(RANGE).is_none() {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe,
+    /// could block a thread forever. Hidden files, such as `.env` and `.git`, are not served,
+    /// except for `.well-known` (RFC 8615).
+    async fn is_servable(&self, path: &str) -> bool {
+        let relative = self
+            .path
+            .strip_route_prefix(path)
+            .unwrap_or_default()
+            .trim_start_matches('/');
+        let Ok(relative) = percent_decode_str(relative).decode_utf8() else {
+            return false;
+        };
+
+        let relative = path::Path::new(&*relative);
+        let is_allowed = relative
+            .components()
+            .all(|part| matches!(part, path::Component::Normal(name) if is_public_name(name)));
+        let metadata = tokio::fs::metadata(self.dir.join(relative)).await;
+        is_allowed && metadata.is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
+    }
+
+    /// The request's path without the prefix.
+    fn relative_uri(&self, uri: &Uri) -> Option<Uri> {
+        let rest = self.path.strip_route_prefix(uri.path())?;
+        let path: PathAndQuery = rest.parse().ok()?;
+        Some(Uri::from(path))
+    }
+}
+
+fn is_public_name(name: &OsStr) -> bool {
+    name == ".well-known" || !name.as_encoded_bytes().starts_with(b".")
+}
+
+fn redirect_with_trailing_slash(uri: &Uri) -> Response<ProxyBody> {
+    let mut response = local_response(StatusCode::PERMANENT_REDIRECT, "text/plain", String::new());
+
+    // Two slashes at the beginning would name another host.
+    let path = uri.path().trim_start_matches('/');
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
+    if let Ok(location) = HeaderValue::from_str(&format!("/{path}/{query}")) {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    response
+}
