@@ -26,13 +26,13 @@ mod disk;
 mod documents;
 mod elections;
 // How commands and nodes exit.
-mod ending;
 mod erasing;
 mod etcdctl;
+mod exits;
 // Warnings about stores that are open to other machines.
 mod exposure;
 // Watches and leases across leader failures.
-mod following;
+mod client_failover;
 // Members that return with older or empty disks.
 mod forks;
 // The web app's form, in a browser.
@@ -57,7 +57,7 @@ mod quotas;
 mod registration;
 mod restarts;
 // Permissions of the balancer and the web app.
-mod rights;
+mod permissions;
 mod routes;
 mod salvage;
 mod services;
@@ -70,7 +70,7 @@ mod surface;
 mod threads;
 mod tls;
 // Features that etcd has added since 3.5.
-mod todays_etcd;
+mod etcd_3_7;
 mod traces;
 mod undo;
 // The warnings of a debug build.

@@ -1,4 +1,4 @@
-//! Deliberately injected bugs that the simulation must detect, see tests/planted.
+//! Deliberately injected bugs that the simulation must detect, see tests/support/planted.
 
 /// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this
 /// does nothing.

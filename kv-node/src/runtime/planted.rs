@@ -1,4 +1,4 @@
-//! The macro for deliberate bugs, which the simulation must detect. See tests/planted.
+//! The macro for deliberate bugs, which the simulation must detect. See tests/support/planted.
 
 /// Runs a deliberate bug if a test has enabled it, see `quorate_planted::when`. Without the
 /// feature `planted`, this does nothing.

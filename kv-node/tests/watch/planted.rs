@@ -1,5 +1,5 @@
 //! Checks that the property test of watches detects the planted bugs in watches, which
-//! `tests/planted` lists as `MISTAKES`. Each one is enabled in a separate process.
+//! `tests/support/planted` lists as `MISTAKES`. Each one is enabled in a separate process.
 
 use std::{env, process::Command};
 

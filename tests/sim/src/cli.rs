@@ -48,7 +48,7 @@ enum SimCommand {
     Run {
         #[command(flatten)]
         selection: PlanSelection,
-        /// Enable a planted mistake, see tests/planted
+        /// Enable a planted mistake, see tests/support/planted
         #[arg(long)]
         plant: Option<String>,
         /// Print what happens

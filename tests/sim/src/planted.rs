@@ -1,4 +1,4 @@
-//! Measures how soon the simulation finds the planted mistakes. tests/planted lists them.
+//! Measures how soon the simulation finds the planted mistakes. tests/support/planted lists them.
 //!
 //! A planted mistake is a deliberate bug in the product's code, which a test build can enable by
 //! name.

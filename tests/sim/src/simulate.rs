@@ -58,7 +58,7 @@ pub(crate) struct SimulateArgs {
     #[arg(long, conflicts_with_all = ["kind", "sites"])]
     #[arg(value_name = "SITUATION", num_args = 0..=1, require_equals = true, default_missing_value = "any")]
     restores: Option<Situation>,
-    /// Enable a planted mistake in each run, see tests/planted
+    /// Enable a planted mistake in each run, see tests/support/planted
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
     /// Folder to write the plan of each failing seed to, as MODE-SEED.json. Seeds of --sites and

@@ -76,7 +76,7 @@ fn without_digits(printed: &[u8]) -> String {
 }
 
 /// The fields of a status that etcdctl 3.5 has, without digits. The newer fields are checked in
-/// `tests/system/todays_etcd.rs`.
+/// `tests/system/etcd_3_7.rs`.
 fn status_fields_in_3_5(printed: &[u8]) -> String {
     let newer_fields = [
         "\"StorageVersion\"",

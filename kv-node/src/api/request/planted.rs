@@ -1,4 +1,4 @@
-//! Deliberate bugs in the API, which the simulation must detect. See tests/planted.
+//! Deliberate bugs in the API, which the simulation must detect. See tests/support/planted.
 
 use std::time::Duration;
 

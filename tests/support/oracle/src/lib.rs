@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl.
 #[must_use]
 pub fn dir() -> PathBuf {
-    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/etcd-3.5.1").into();
+    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/etcd-3.5.1").into();
     let configured = std::env::var_os("ETCD").map(PathBuf::from);
     configured
         .and_then(|etcd| Some(etcd.parent()?.to_owned()))
