@@ -35,7 +35,7 @@ jobs:
           python-version: "3.11"
       # Without a cache, so that a release is built from its sources alone.
       - run: scripts/release
-      - run: scripts/try-demo target/dist/quorate
+      - run: scripts/helpers/try-demo target/dist/quorate
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

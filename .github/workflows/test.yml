@@ -67,5 +67,5 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
-      - run: scripts/try-demo "$(scripts/build)"
+      - run: scripts/helpers/try-demo "$(scripts/build)"
       - run: scripts/test quick

@@ -17,7 +17,7 @@ STAND_INS = {
     "bin/docker": "exit 1",
     "bin/git": "echo 'Thu, 1 Jan 2026 00:00:00 +0000'",
     "deploy/notices/generate": "echo notices",
-    "scripts/package-manual": 'mkdir -p "$1"',
+    "scripts/helpers/package-manual": 'mkdir -p "$1"',
     "scripts/reference": 'mkdir -p "$2" && echo "… NAME,…" >"$2/quorate.1"',
 }
 

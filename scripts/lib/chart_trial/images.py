@@ -22,7 +22,7 @@ CURRENT_TAG = "today"
 def export_earlier_release(folder: Path) -> Path:
     """Writes the Dockerfile and chart of EARLIER_RELEASE to `folder`. Returns the chart's path."""
     export_script = (
-        'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
+        'set -o pipefail; . scripts/lib/cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
         'deploy | tar -x -C "$2"'
     )
     # Unlike `output_of`, this does not capture standard error.

@@ -48,8 +48,8 @@ def version_of_etcd(program: Path) -> str:
 
 
 def _build_with_shell_function(*function_and_arguments: str) -> Path:
-    """Calls a function of scripts/lib-cluster.sh, which prints its own progress and errors."""
-    command = ["bash", "-c", '. scripts/lib-cluster.sh && "$@"', "bash", *function_and_arguments]
+    """Calls a function of scripts/lib/cluster.sh, which prints its own progress and errors."""
+    command = ["bash", "-c", '. scripts/lib/cluster.sh && "$@"', "bash", *function_and_arguments]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     # This exit code means that there is no such release or revision.
     if done.returncode == 2:

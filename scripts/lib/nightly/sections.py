@@ -34,7 +34,7 @@ STEP_SECONDS_MAX = 300
 TESTS_PER_STEP = 8
 # A shell expression for the program of the latest release, which is built on first use.
 EARLIER_BINARY = (
-    f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
+    f'"${{AGAINST_BINARY:-$(. scripts/lib/cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
 )
 BUILD_EARLIER_RELEASE = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
@@ -71,8 +71,8 @@ def _time_limit_seconds(context: SectionContext) -> str:
 
 
 def _runner_flags(section: str) -> list[str]:
-    """Runs test binaries through scripts/test-runner, which selects the tests of `section`."""
-    return ["--config", f"target.'cfg(unix)'.runner = ['scripts/test-runner', '{section}']"]
+    """Runs test binaries through scripts/helpers/test-runner, which selects the tests of `section`."""
+    return ["--config", f"target.'cfg(unix)'.runner = ['scripts/helpers/test-runner', '{section}']"]
 
 
 def _nextest_command(filterset: str, *options: str) -> list[str]:

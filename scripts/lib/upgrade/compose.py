@@ -35,7 +35,7 @@ class Project:
     def __init__(self, processes: Processes, logs: Path) -> None:
         self._processes = processes
         self._logs = logs
-        self._program = stdout_of([ROOT / "scripts/compose"])
+        self._program = stdout_of([ROOT / "scripts/helpers/install-compose"])
         self._name = f"quorate-upgrade-{secrets.token_hex(4)}"
         # The folder with the Compose file that was started last.
         self._tree = ROOT
@@ -122,7 +122,7 @@ def _upgrade(project: Project, processes: Processes, current: Build) -> None:
 
 def _export_earlier_files(folder: Path) -> None:
     script = (
-        'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" '
+        'set -o pipefail; . scripts/lib/cluster.sh; git archive "$(revision_of "$1")" '
         "-- Dockerfile 'docker-compose*.yml' | tar -x -C \"$2\""
     )
     stdout_of(["bash", "-c", script, "bash", images.EARLIER_RELEASE, folder], ROOT)

@@ -31,7 +31,7 @@ fn compose_config(compose: &[String], dir: &str, flag: &str) -> String {
 fn each_compose_accepts_every_file() {
     let need = Need {
         what: "a current Compose and a 2.x",
-        how_to_get: "run `scripts/compose` and `scripts/compose 2`",
+        how_to_get: "run `scripts/helpers/install-compose` and `scripts/helpers/install-compose 2`",
     };
     let versions =
         [ComposeVersion::Current, ComposeVersion::Version2].map(ComposeVersion::installed_command);
@@ -68,7 +68,7 @@ fn the_main_files_omit_the_pull_policy_that_swarm_rejects() {
 fn services_share_one_build_and_are_otherwise_independent() {
     let need = Need {
         what: "Compose 2 or later",
-        how_to_get: "install Docker's Compose plugin, or run scripts/compose",
+        how_to_get: "install Docker's Compose plugin, or run scripts/helpers/install-compose",
     };
     let compose = ComposeVersion::Current.installed_command();
     if !need.is_met(compose.is_some()) {

@@ -1,4 +1,4 @@
-"""How scripts/lib-cluster.sh finds a release.
+"""How scripts/lib/cluster.sh finds a release.
 
 It runs in a new repository, because a checkout may lack the history.
 """
@@ -21,12 +21,12 @@ class Releases(unittest.TestCase):
         )
 
     def run_in_repository(self, script: str) -> str:
-        """Runs a shell script in the new repository, with the functions of lib-cluster.sh."""
+        """Runs a shell script in the new repository, with the functions of cluster.sh."""
         command = [
             "bash",
             "-c",
             f'. "$0" && cd "$1" && {script}',
-            ROOT / "scripts/lib-cluster.sh",
+            ROOT / "scripts/lib/cluster.sh",
             self.folder,
         ]
         return output_of(command, {"PATH": os.environ["PATH"]}).strip()
