@@ -220,6 +220,25 @@ async fn a_blocked_name_cannot_be_registered_in_any_spelling() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_that_leaves_a_name_on_the_page_says_so() {
+    let system = start_with_names(&["O’Brien"]).await;
+    let block = names(&system, "block O'Brien", &[]);
+    assert!(
+        block.stderr_text().contains("“O’Brien” is registered"),
+        "{block:?}"
+    );
+
+    let removal = names(&system, "remove O’Brien", &[]);
+    names(&system, "block O’Brien", &[]).assert_success();
+    paste_undo_hint(&removal);
+    let list = names(&system, "list --blocked", &[]);
+    assert!(
+        list.stderr_text().contains("“O’Brien” is registered"),
+        "{list:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_role_of_the_web_app_is_enough_even_in_a_full_store() {
     let system = start_with_names(&["Ada", "Grace"]).await;
     for line in [

@@ -150,7 +150,9 @@ async fn registration_closes_at_the_limit_and_opens_after_a_removal() {
     let (status, page) = visitor.submit("Alan").await;
     assert_eq!(status, 403);
     assert!(page.contains("Registration is closed") && page.contains("value=\"Alan\""));
-    assert!(visitor.get("/").await.1.contains("Registration is closed"));
+    for path in ["/", "/names/Alan"] {
+        assert!(visitor.get(path).await.1.contains("Registration is closed"));
+    }
     let (_, problem) = read(visitor.post_json("Alan").await).await;
     assert!(problem.contains(r#""error":"closed""#), "{problem}");
     // The form that got the last place is still confirmed, and other people learn that it is taken.

@@ -28,6 +28,10 @@
   let earlierOutcomes = [];
   // Whether the visitor has typed in the field since the last submission.
   let hasDraft = false;
+  // The draft that was submitted while another name was on its way, and needs a second press.
+  let heldName = null;
+  // Whether the field's text is selected only because it was submitted.
+  let isSelectedBySubmit = false;
   let shownAddress = location.pathname + location.search;
 
   // The random part keeps waiting visitors from all returning at once.
@@ -114,7 +118,8 @@
     if (submission !== pendingSubmission) return;
 
     const seconds = Number(response.headers.get("retry-after")) || 1;
-    showNotice(form, "Too many names have come from your network. Leave this page open: it sends yours as soon as it may.");
+    const text = `Too many names have come from your network. Leave this page open: it sends “${submission.name}” as soon as it may.`;
+    if (heldName === null) showNotice(form, text);
     await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
   }
 
@@ -185,6 +190,8 @@
     if (response.redirected) history.pushState(null, "", response.url);
     // The draft takes the place of the submitted name, which a page with an error has in its field.
     if (hasDraft && !response.redirected) earlierOutcomes.push(describeOutcome(submission, response, page));
+    if (hasDraft && heldName !== null) earlierOutcomes.push("The name in the field has not been sent yet. Press Register to send it.");
+    heldName = null;
 
     const oldField = nameField();
     // Someone who is typing in the lookup field must not find that text in the form.
@@ -335,6 +342,14 @@
   /** @param {HTMLFormElement} form */
   function submit(form) {
     const name = nameField().value;
+    // Text that is typed before the response may be meant as a correction of the pending name, of
+    // which it is then only a fragment. The visitor must see it before it is registered.
+    if (pendingSubmission && pendingSubmission.name !== name && heldName !== name) {
+      heldName = name;
+      return showNotice(form, `“${pendingSubmission.name}” is still on its way. Press Register again to send “${name}”.`);
+    }
+
+    heldName = null;
     saveDraft(null);
     // Starting over at every press of the button could discard every response on a slow link.
     if (pendingSubmission?.name === name) return;
@@ -360,6 +375,7 @@
     const draft = input.defaultValue ? null : loadDraft();
     hasDraft = draft !== null;
     input.value = draft ?? history.state?.name ?? input.value;
+    if (hasDraft && history.state?.name) reportEarlierOutcome(unconfirmedText(history.state.name));
   }
 
   document.addEventListener("submit", (event) => {
@@ -367,12 +383,23 @@
     event.preventDefault();
 
     submit(event.target);
+    if (hasDraft) return;
     // The next name replaces this one, instead of being appended to it.
     nameField().setSelectionRange(0, nameField().value.length);
+    isSelectedBySubmit = true;
+  });
+
+  document.addEventListener("beforeinput", ({ target, inputType }) => {
+    if (target !== nameField() || !isSelectedBySubmit) return;
+    // Backspace begins a correction, so it must not erase the whole name.
+    const isAllSelected = target.selectionEnd - target.selectionStart === target.value.length;
+    if (isAllSelected && inputType === "deleteContentBackward") target.setSelectionRange(target.value.length, target.value.length);
   });
 
   document.addEventListener("input", (event) => {
-    if (event.target === nameField()) saveDraft(event.target.value);
+    if (event.target !== nameField()) return;
+    isSelectedBySubmit = false;
+    saveDraft(event.target.value);
   });
 
   // `showResult` adds history entries without a navigation, so going back must load the page.

@@ -184,7 +184,8 @@ impl App {
         Err(error)
     }
 
-    async fn is_full(&self) -> Result<bool, StoreError> {
+    /// Whether the number of names has reached its limit.
+    pub(crate) async fn is_full(&self) -> Result<bool, StoreError> {
         if self.name_limit.is_none() {
             return Ok(false);
         }

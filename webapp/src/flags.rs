@@ -17,8 +17,8 @@ pub struct AllFlags {
     #[command(flatten)]
     args: Args,
     /// Protect a site that anyone can reach: limit the number of names, reject words that mix
-    /// look-alike scripts, hide the console and the metrics from visitors, and make --listen default
-    /// to 127.0.0.1:3000
+    /// look-alike scripts, hide the console and the metrics from visitors, and make --listen
+    /// default to 127.0.0.1:3000
     #[arg(long, env = "QUORATE_PUBLIC", help_heading = "Public site")]
     public: bool,
     /// Close registration at this number of names; 0 closes it at once [default: with --public,

@@ -22,7 +22,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use http::{HeaderMap, StatusCode, Uri, header};
-use kv_names::internals::{Entry, Name, rfc3339};
+use kv_names::internals::{Entry, Name, check_scripts, rfc3339};
 use kv_proto::origin;
 use std::sync::Arc;
 
@@ -119,7 +119,10 @@ struct EntryPage<'a> {
     name: &'a str,
     /// Its entry; `None` if it is not registered.
     exact: Option<EntryRow>,
+    /// Whether the site would reject the name, because it is blocked or mixes scripts.
     is_blocked: bool,
+    /// Whether the number of names has reached its limit.
+    is_closed: bool,
     /// Other names that begin with it.
     rows: Vec<EntryRow>,
     has_more: bool,
@@ -397,7 +400,8 @@ async fn try_lookup(
             .into_iter()
             .map(|entry| visit.entry_row(entry))
             .collect(),
-        is_blocked: matches.is_blocked,
+        is_blocked: matches.is_blocked || (visit.app.is_public && check_scripts(&name).is_err()),
+        is_closed: visit.app.is_full().await.map_err(Problem::read_failed)?,
         has_more: matches.has_more,
         revision: matches.revision,
         form: RegistrationForm {

@@ -82,12 +82,15 @@ pub enum NameError {
     DotSegment,
     /// Only a public site rejects this.
     #[error(
-        "“{word}” mixes scripts whose letters look alike, such as Latin and Cyrillic; \
-         type the word again with one keyboard layout"
+        "“{word}” mixes scripts whose letters look alike: its “{letter}” (U+{:04X}) comes from \
+         another alphabet; type the word again with one keyboard layout",
+        *letter as u32
     )]
     MixedScripts {
         /// The first word that does.
         word: String,
+        /// A letter of the word's rarest script.
+        letter: char,
     },
 }
 
@@ -245,7 +248,7 @@ fn is_blank(c: char) -> bool {
 pub(crate) fn is_joiner_or_selector(c: char) -> bool {
     matches!(c,
         '\u{034F}'                      // combining grapheme joiner
-        | '\u{180B}'..='\u{180D}' | '\u{180F}' // Mongolian variation selectors
+        | '\u{180B}'..='\u{180F}'       // Mongolian variation selectors and vowel separator
         | '\u{200C}' | '\u{200D}'       // zero-width non-joiner and joiner
         | '\u{FE00}'..='\u{FE0F}'       // variation selectors
         | '\u{E0020}'..='\u{E007F}'     // tags: the flags of England, Scotland, Wales
@@ -270,7 +273,6 @@ fn is_forbidden_invisible(c: char) -> bool {
         | '\u{1160}'
         | '\u{17B4}'
         | '\u{17B5}'
-        | '\u{180E}'
         | '\u{200B}'
         | '\u{2060}'..='\u{2065}'
         | '\u{206A}'..='\u{206F}'

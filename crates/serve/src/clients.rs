@@ -87,11 +87,17 @@ pub(crate) struct Connection {
 pub(crate) struct RequestGuard(Arc<Connection>);
 
 /// The client to which an address belongs. All addresses of an IPv6 /64 network belong to the same
-/// client.
+/// client, except in the network through which NAT64 forwards the whole IPv4 internet.
 #[must_use]
 pub fn client_of(address: IpAddr) -> IpAddr {
+    /// `64:ff9b::/96`, followed by the IPv4 address (RFC 6052).
+    const NAT64_PREFIX: [u8; 12] = [0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0];
+
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(address & IPV6_CLIENT_MASK),
+        IpAddr::V6(address) => match address.octets() {
+            [prefix @ .., a, b, c, d] if prefix == NAT64_PREFIX => IpAddr::from([a, b, c, d]),
+            _ => IpAddr::V6(address & IPV6_CLIENT_MASK),
+        },
         address => address,
     }
 }

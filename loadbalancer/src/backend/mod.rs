@@ -78,7 +78,8 @@ pub(crate) struct LastCheck {
     pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
     pub answers_checks_while_busy: bool,
-    /// The random ID that a node's leader has drawn for its Raft term, see [`crate::cluster::terms`].
+    /// The random ID that a node's leader has drawn for its Raft term, see
+    /// [`crate::cluster::terms`].
     pub term_id: Option<u64>,
 }
 

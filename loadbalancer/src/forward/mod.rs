@@ -3,9 +3,9 @@
 //! executed.
 //!
 //! A request is retried if it certainly was not executed. One that only reads, or that allows it
-//! ([`crate::request::resend`]), is also retried once after its backend has died or frozen, but never after
-//! a timeout. Retries need the whole request body in memory. If no node can serve a call of etcd's
-//! API, the call is *held*: it waits for a node ([`hold`]).
+//! ([`crate::request::resend`]), is also retried once after its backend has died or frozen, but
+//! never after a timeout. Retries need the whole request body in memory. If no node can serve a
+//! call of etcd's API, the call is *held*: it waits for a node ([`hold`]).
 //!
 //! A backend is frozen if it keeps its connections open but misses its health checks. A
 //! `BackendLease` is a slot for one request at a backend. `ProxyError::Full` means that there is no

@@ -5,8 +5,8 @@
 //! minute, and refills evenly. A rejected write takes no token.
 //!
 //! Pages resend a form until it is answered, so an outage would use up a visitor's tokens. An exact
-//! repetition of an accepted write that is [safe to send twice](crate::request::resend) changes nothing
-//! more, and therefore draws on a second, much larger bucket.
+//! repetition of an accepted write that is [safe to send twice](resend) changes nothing more, and
+//! therefore draws on a second, much larger bucket.
 //!
 //! Clients and accepted writes are kept in caches of a fixed size. An evicted client starts with
 //! full buckets, so a flood from many addresses never locks out a visitor.
@@ -203,6 +203,8 @@ mod tests {
             ("192.0.2.1", PER_MINUTE),
             ("::ffff:192.0.2.1", 0),
             ("::ffff:192.0.2.2", PER_MINUTE),
+            ("64:ff9b::192.0.2.2", 0),
+            ("64:ff9b::192.0.2.3", PER_MINUTE),
             ("2001:db8:0:1::1", PER_MINUTE),
             ("2001:db8:0:1:ffff::2", 0),
             ("2001:db8:0:2::1", PER_MINUTE),

@@ -45,11 +45,17 @@ async fn typing_ahead_loses_nothing_and_registers_only_what_was_sent() {
     browser.go(&system.site()).await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Grace");
 
-    // Two names are on their way at once, and the page reports both.
+    // A correction edits the name, and is not sent while the first spelling is on its way.
+    let backspace = "\u{e003}";
     browser.run("document.getElementById('name').focus()").await;
-    type_before_the_response(&system, &browser, &format!("{ENTER}Alan{ENTER}")).await;
+    type_before_the_response(&system, &browser, &format!("{ENTER}{backspace}ie{ENTER}")).await;
+    browser.wait_for_text("has not been sent yet").await;
+    assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Gracie");
+
+    // With a second press, two names are on their way at once, and the page reports both.
+    type_before_the_response(&system, &browser, &format!("{ENTER}Alan{ENTER}{ENTER}")).await;
     browser.wait_for_text("Alan is registered").await;
-    browser.wait_for_text("“Grace” is registered").await;
+    browser.wait_for_text("“Gracie” is registered").await;
 
     // An error does not put the rejected name back over the next one.
     assert_eq!(system.browser().register("Kurt").await, Outcome::Registered);
@@ -68,7 +74,7 @@ async fn typing_ahead_loses_nothing_and_registers_only_what_was_sent() {
     browser.type_keys(&format!("l{ENTER}")).await;
     browser.wait_for_text("Names that begin with “Al”").await;
 
-    let expected = ["Ada", "Alan", "Barbara", "Grace", "Kurt"];
+    let expected = ["Ada", "Alan", "Barbara", "Grace", "Gracie", "Kurt"];
     assert_eq!(sorted_names(&system).await, expected);
 }
 
@@ -87,7 +93,9 @@ async fn a_limited_visitor_keeps_the_name_and_an_open_page_follows_a_block() {
     // One of the names must exceed the limit, even if a minute passes before the second.
     browser.type_keys(&format!("Ada{ENTER}")).await;
     browser.wait_for_text("Ada is registered").await;
-    browser.type_keys(&format!("Grace{ENTER}Alan{ENTER}")).await;
+    browser
+        .type_keys(&format!("Grace{ENTER}Alan{ENTER}{ENTER}"))
+        .await;
     browser
         .wait_for_text("Too many names have come from your network")
         .await;

@@ -2,12 +2,13 @@
 //! transaction.
 
 use kv_names::internals::{blocked_key, name_key};
+use kv_process::errln;
 use kv_process::plain::{json as escape_json_controls, plain};
 use serde_json::json;
 
 use super::{
     changes::{ABSENT, Change, ChangeWriter},
-    read_key,
+    mention_similar_name, read_key,
     remove::removal_of,
 };
 use crate::{
@@ -19,6 +20,11 @@ use crate::{
 
 impl Session {
     pub(super) async fn block_name(&self, name: &str) -> CommandResult {
+        if name.contains('*') {
+            errln!("note: a block is not a pattern, so * is an ordinary character");
+        }
+        mention_similar_name(&self.client, name).await?;
+
         let mut writer = ChangeWriter::new(self)?;
         let key = name_key(name);
 

@@ -196,7 +196,10 @@ async fn find_rows_without_counterpart(
 }
 
 /// The result has one item for each key.
-async fn read_keys(client: &Client, keys: &[String]) -> Result<Vec<Option<KeyValue>>, Failure> {
+pub(super) async fn read_keys(
+    client: &Client,
+    keys: &[String],
+) -> Result<Vec<Option<KeyValue>>, Failure> {
     let requests: Vec<RangeRequest> = keys
         .iter()
         .map(|key| RangeRequest {

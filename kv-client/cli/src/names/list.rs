@@ -5,10 +5,12 @@ use std::{borrow::Cow, collections::BTreeMap, io::IsTerminal};
 
 use csv::{QuoteStyle, WriterBuilder};
 use kv_client::internals::RangePages;
-use kv_names::internals::{BLOCKED, Entry, rfc3339};
+use kv_names::internals::{BLOCKED, Entry, name_key, rfc3339};
+use kv_process::errln;
 use kv_process::plain::{json as escape_json_controls, plain};
 use serde_json::{Value, json};
 
+use super::leftovers::read_keys;
 use super::selection::{NameScan, Selection};
 use crate::{
     commands::{CommandResult, Session},
@@ -73,16 +75,28 @@ impl Session {
     async fn list_blocked_names(&self, mut printer: Printer) -> CommandResult {
         let mut pages = RangePages::new(&self.client, BLOCKED.as_bytes(), CURRENT_REVISION);
         while let Some(page) = pages.next().await? {
-            let records = page.kvs.iter().map(|kv| {
-                let name = String::from_utf8_lossy(&kv.value);
-                match printer.format {
-                    Format::Json => json_record(&json!({ "name": name })),
-                    Format::Lines | Format::Csv { .. } => format!("{}\n", plain(name)),
-                }
+            let names = page.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value));
+            let names: Vec<_> = names.collect();
+            let records = names.iter().map(|name| match printer.format {
+                Format::Json => json_record(&json!({ "name": name })),
+                Format::Lines | Format::Csv { .. } => format!("{}\n", plain(name)),
             });
             printer.print_records(records.collect())?;
+            self.warn_if_registered(&names).await?;
         }
         printer.finish()
+    }
+
+    /// A block stops only registrations. An undo or an import can still restore a blocked name.
+    async fn warn_if_registered(&self, blocked: &[Cow<'_, str>]) -> Result<(), Failure> {
+        let keys: Vec<String> = blocked.iter().map(|name| name_key(name)).collect();
+        let primaries = read_keys(&self.client, &keys).await?;
+
+        for (name, _) in blocked.iter().zip(primaries).filter(|(_, kv)| kv.is_some()) {
+            let name = plain(name);
+            errln!("warning: “{name}” is registered all the same; block it again to remove it");
+        }
+        Ok(())
     }
 }
 

@@ -12,7 +12,8 @@ mod selection;
 
 use clap::Subcommand;
 use kv_client::Client;
-use kv_names::internals::{Name, comparison_key};
+use kv_names::internals::{Name, comparison_key, name_key};
+use kv_process::{errln, plain::plain};
 use kv_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use self::{
@@ -23,6 +24,9 @@ use crate::{
     commands::{CommandResult, Session},
     exit::Failure,
 };
+
+/// A keyboard's apostrophe, and the one that phones put in its place.
+const APOSTROPHES: [char; 2] = ['\'', '’'];
 
 /// The subcommands of `names`.
 #[derive(Clone, Debug, Subcommand)]
@@ -37,13 +41,13 @@ pub(crate) enum NamesCommand {
     Remove(RemoveArgs),
     /// Keep a name from being registered, and remove it if it is
     Block {
-        /// The name, in any case
+        /// The name, in any case; after -- if it begins with a dash
         #[arg(required = true)]
         name: Vec<String>,
     },
     /// Allow a blocked name again
     Unblock {
-        /// The name, in any case
+        /// The name, in any case; after -- if it begins with a dash
         #[arg(required = true)]
         name: Vec<String>,
     },
@@ -74,6 +78,18 @@ fn typed_name(words: &[String]) -> Result<String, Failure> {
         return Err(Failure::usage("the name is empty", "nothing was sent"));
     }
     Ok(name)
+}
+
+/// Names a registered name that differs only in its apostrophes, which look alike in a terminal.
+async fn mention_similar_name(client: &Client, name: &str) -> Result<(), Failure> {
+    for apostrophe in APOSTROPHES {
+        let variant = name.replace(APOSTROPHES, apostrophe.encode_utf8(&mut [0; 4]));
+        if variant != name && read_key(client, &name_key(&variant)).await?.is_some() {
+            let variant = plain(variant);
+            errln!("note: “{variant}” is registered, which has another kind of apostrophe");
+        }
+    }
+    Ok(())
 }
 
 async fn read_key(client: &Client, key: &str) -> Result<Option<KeyValue>, Failure> {

@@ -9,7 +9,7 @@ use super::{
     changes::{Change, ChangeWriter},
     leftovers::{self, Cleanup},
     list::format_line,
-    read_key,
+    mention_similar_name, read_key,
     selection::{NameScan, Selection},
     typed_name,
 };
@@ -36,7 +36,7 @@ const PREVIEW_NAMES_PER_END: usize = 10;
 #[command(group = clap::ArgGroup::new("target").required(true).multiple(true)
     .args(["name", "since", "until", "pattern", "leftovers"]))]
 pub(crate) struct RemoveArgs {
-    /// The name, in any case
+    /// The name, in any case; after -- if it begins with a dash
     #[arg(conflicts_with_all = ["selection", "leftovers"])]
     name: Vec<String>,
     #[command(flatten)]
@@ -130,6 +130,7 @@ impl Session {
     async fn remove_one(&self, name: &str, is_dry_run: bool) -> Result<Report, Failure> {
         let mut report = Report::default();
         let Some(primary) = read_key(&self.client, &name_key(name)).await? else {
+            mention_similar_name(&self.client, name).await?;
             return Ok(report);
         };
         let entry = StoredEntry::decode(&primary.value).map(|stored| stored.entry);
