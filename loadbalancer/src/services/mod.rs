@@ -24,9 +24,7 @@ pub(crate) use self::instance::{
 pub(crate) use self::list::{AnnouncementChange, AnnouncementList, Announcements};
 use self::list::{KEYS_MAX, ListUpdate, too_many_keys_message};
 use self::reader::AnnouncementReader;
-pub(crate) use self::rejections::{
-    CauseSummary, RejectedPart, Rejection, RejectionSummary, Rejections,
-};
+pub(crate) use self::rejections::{RejectedPart, Rejection, RejectionSummary, Rejections};
 pub(crate) use self::source::{AnnouncementSources, StorageNodes};
 
 /// Watches the announcements below `prefix`, and sends their changes. The first batch is sent even

@@ -71,6 +71,11 @@ impl<'a> ServiceStats<'a> {
         ServiceStats { pools, instances }
     }
 
+    /// The backends of a listener itself.
+    pub(super) fn of_listener(pool: &'a PoolSnapshot) -> ServiceStats<'a> {
+        ServiceStats::new(vec![pool])
+    }
+
     pub(super) fn sum(&self, read_counter: impl Fn(&PoolSnapshot) -> u64) -> u64 {
         self.pools.iter().map(|pool| read_counter(pool)).sum()
     }

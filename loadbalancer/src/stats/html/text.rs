@@ -1,69 +1,49 @@
 //! Texts and figures as the page shows them.
 
-use std::fmt::{self, Write as _};
-
-use kv_process::plain::{Plain, is_control};
+use std::fmt::{Display, Write as _};
 
 use crate::telemetry::history;
 
-/// Width and height of the chart of requests per second, in pixels.
-const CHART_SIZE_PX: (u32, u32) = (120, 24);
+/// A chart of the requests per second in the last minute, newest on the right.
+pub(super) struct RateChart {
+    /// The points of an SVG `polyline`.
+    pub(super) points: String,
+    pub(super) latest: u32,
+    /// The highest rate, which is the scale of the chart.
+    pub(super) peak: u32,
+}
 
-/// Untrusted text, escaped for HTML.
-pub(super) struct Escaped<'a>(pub &'a str);
+impl RateChart {
+    pub(super) const WIDTH_PX: u32 = 120;
+    pub(super) const HEIGHT_PX: u32 = 24;
 
-impl fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for c in self.0.chars() {
-            match c {
-                '&' => f.write_str("&amp;")?,
-                '<' => f.write_str("&lt;")?,
-                '>' => f.write_str("&gt;")?,
-                '"' => f.write_str("&quot;")?,
-                '\'' => f.write_str("&#39;")?,
-                // `Plain` shows a control character as a visible escape.
-                c if is_control(c) => write!(f, "{}", Plain(c))?,
-                c => f.write_char(c)?,
-            }
+    pub(super) fn new(per_second: &[u32]) -> RateChart {
+        let peak = per_second.iter().copied().max().unwrap_or(0);
+        let height = f64::from(Self::HEIGHT_PX);
+        let px_per_second = f64::from(Self::WIDTH_PX) / (history::WINDOW_SECONDS - 1) as f64;
+        // A history that is shorter than the window is aligned with the right edge.
+        let first_second = history::WINDOW_SECONDS.saturating_sub(per_second.len());
+
+        let mut points = String::new();
+        for (i, value) in per_second.iter().enumerate() {
+            let x = (first_second + i) as f64 * px_per_second;
+            // The y axis points down. A margin of one pixel above and below keeps the line visible.
+            let fraction_of_peak = f64::from(*value) / f64::from(peak.max(1));
+            let y = height - 1.0 - fraction_of_peak * (height - 2.0);
+            let _ = write!(points, "{x:.1},{y:.1} ");
         }
-        Ok(())
+
+        RateChart {
+            points,
+            latest: per_second.last().copied().unwrap_or(0),
+            peak,
+        }
     }
 }
 
-/// A chart of the last minute, newest on the right, followed by the latest rate and the peak, which
-/// is its scale.
-pub(super) fn write_rate_chart(out: &mut String, per_second: &[u32]) {
-    let (width, height) = CHART_SIZE_PX;
-    let peak = per_second.iter().copied().max().unwrap_or(0);
-    let scale = peak.max(1);
-    let _ = write!(
-        out,
-        "<span class=\"rate\"><svg preserveAspectRatio=\"none\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" aria-hidden=\"true\">\
-         <polyline points=\""
-    );
-
-    let px_per_second = f64::from(width) / (history::WINDOW_SECONDS - 1) as f64;
-    // A history that is shorter than the window is aligned with the right edge.
-    let first_second = history::WINDOW_SECONDS.saturating_sub(per_second.len());
-    for (i, value) in per_second.iter().enumerate() {
-        let x = (first_second + i) as f64 * px_per_second;
-        // The y axis points down. A margin of one pixel above and below keeps the line visible.
-        let fraction_of_peak = f64::from(*value) / f64::from(scale);
-        let y = f64::from(height - 1) - fraction_of_peak * f64::from(height - 2);
-        let _ = write!(out, "{x:.1},{y:.1} ");
-    }
-
-    let last = per_second.last().copied().unwrap_or(0);
-    let _ = write!(
-        out,
-        "\"/></svg><small>{}/s · peak {}/s</small></span>",
-        format_count(u64::from(last)),
-        format_count(u64::from(peak))
-    );
-}
-
-/// A number with commas between groups of three digits, as in the console.
-pub(super) fn format_count(n: u64) -> String {
+/// An unsigned integer with commas between groups of three digits, as in the console. The type is
+/// generic, because templates pass some numbers by reference.
+pub(super) fn format_count(n: impl Display) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3 * 3);
     for (i, digit) in digits.chars().enumerate() {
