@@ -10,7 +10,6 @@ use std::ops::Range;
 use quorate_checkers::history::Record;
 
 use super::RunSummary;
-use super::escape::escape;
 use super::timeline::{TimeSlice, Timeline};
 use crate::fault::InjectedFault;
 use crate::visitors::{SiteHistory, VisitOutcome};
@@ -50,14 +49,8 @@ const WAIT_POWERS: Range<i32> = 0..6;
 /// The grid lines for the store's latency, likewise: 0.1 ms to 10 s.
 const LATENCY_POWERS: Range<i32> = -1..5;
 
-const SITE_LEGEND: &str = "<li><i class=visit></i>registration<li><i class=error></i>error page or no confirmation\
-    <li><i class=closed></i>site closed";
-const STORE_LEGEND: &str = "<li><i class=answered></i>operations that were answered<li><i class=failed></i>failed, \
-    certainly without effect<li><i class=unknown></i>outcome unknown<li><i class=gap></i>longest time without an \
-    acknowledged write<li><i class=p50></i>median latency<li><i class=max></i>longest latency";
-
-/// The chart and its legend.
-pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
+/// Lays out the chart. `templates/_chart.html` turns its shapes into SVG.
+pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> Chart {
     let timeline = Timeline::new(history, summary.load_ended_ns);
     let mut chart = Chart::new(&summary.faults, timeline.end_ns);
     chart.draw_fault_labels(&summary.faults);
@@ -75,7 +68,7 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
     chart.draw_time_axis();
 
     // The faults are drawn last, when the height is known, but appear behind the panels.
-    let panels = std::mem::take(&mut chart.svg);
+    let panels = std::mem::take(&mut chart.shapes);
     for fault in &summary.faults {
         chart.draw_rectangle(
             "fault",
@@ -84,31 +77,44 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
             &fault.description,
         );
     }
+    chart.shapes.extend(panels);
+    chart
+}
 
-    let width = MARGIN_LEFT + chart.width + MARGIN_RIGHT;
-    format!(
-        "<div class=scroll tabindex=0><svg class=chart viewBox='0 0 {width:.0} {height:.0}' style='min-width:{min_width:.0}px' \
-         aria-label=timeline>{background}{panels}</svg></div><p class='soft {hint}'>Scroll the chart sideways to see the whole run.</p>\
-         <ul class=legend><li><i class=fault></i>fault, until every server has recovered{site_legend}{STORE_LEGEND}</ul>",
-        height = chart.bottom + 2.0 * LINE_HEIGHT,
-        min_width = width * SCALE_MIN,
-        background = chart.svg,
-        hint = if chart.width > SCROLL_HINT_WIDTH {
-            ""
-        } else {
-            "narrow"
-        },
-        site_legend = if summary.site.is_some() {
-            SITE_LEGEND
-        } else {
-            ""
-        },
-    )
+/// An element of the chart. The style sheet gives each class its colours.
+pub(super) enum Shape {
+    Rectangle {
+        class: String,
+        x: f64,
+        y: f64,
+        width: f64,
+        height: f64,
+        tooltip: String,
+    },
+    Path {
+        class: &'static str,
+        commands: String,
+    },
+    Text {
+        class: &'static str,
+        x: f64,
+        y: f64,
+        text: String,
+    },
+    /// A link to the row `index` in the table of faults.
+    FaultLabel {
+        index: usize,
+        x: f64,
+        y: f64,
+        angle: i32,
+        text: String,
+    },
 }
 
 /// A drawing to which panels are added from top to bottom.
-struct Chart {
-    svg: String,
+pub(super) struct Chart {
+    /// Later shapes cover earlier ones.
+    pub(super) shapes: Vec<Shape>,
     end_ns: u64,
     width: f64,
     /// The lower edge of the latest panel.
@@ -147,11 +153,31 @@ impl Chart {
             .max(WIDTH_MIN);
 
         Chart {
-            svg: String::new(),
+            shapes: Vec::new(),
             end_ns,
             width,
             bottom: 0.0,
         }
+    }
+
+    /// The width including the margins.
+    pub(super) fn outer_width(&self) -> f64 {
+        MARGIN_LEFT + self.width + MARGIN_RIGHT
+    }
+
+    /// The height including the labels of the time axis.
+    pub(super) fn outer_height(&self) -> f64 {
+        self.bottom + 2.0 * LINE_HEIGHT
+    }
+
+    /// The width below which the chart scrolls instead of shrinking.
+    pub(super) fn shrunk_width(&self) -> f64 {
+        self.outer_width() * SCALE_MIN
+    }
+
+    /// Whether the chart scrolls even on a large screen.
+    pub(super) fn is_wide(&self) -> bool {
+        self.width > SCROLL_HINT_WIDTH
     }
 
     /// Writes the labels horizontally if they all fit, and otherwise vertically.
@@ -175,12 +201,13 @@ impl Chart {
         };
 
         for (index, (fault, x)) in faults.iter().zip(starts).enumerate() {
-            let _ = write!(
-                self.svg,
-                "<a href='#fault-{index}'><text class=label transform='translate({:.1} {baseline}) rotate({angle})'>{}</text></a>",
-                x + indent,
-                escape(&fault.fault.label()),
-            );
+            self.shapes.push(Shape::FaultLabel {
+                index,
+                x: x + indent,
+                y: baseline,
+                angle,
+                text: fault.fault.label(),
+            });
         }
         self.bottom = baseline + LABEL_MARGIN;
     }
@@ -251,10 +278,8 @@ impl Chart {
                 scale.y_of(visit.wait_ms())
             );
         }
-        let _ = write!(
-            self.svg,
-            "<path class=visit d='{answered}'/><path class=error d='{errors}'/>"
-        );
+        self.draw_path("visit", answered);
+        self.draw_path("error", errors);
 
         // The site is "closed" while connections fail, or the balancer has no web app.
         for outage in &site.outages {
@@ -307,7 +332,12 @@ impl Chart {
 
     /// A line through all slices with answered operations. A slice without any interrupts the line:
     /// the SVG command `M` moves to the next point, whereas `L` draws a line to it.
-    fn draw_curve(&mut self, class: &str, timeline: &Timeline, y: impl Fn(&TimeSlice) -> f64) {
+    fn draw_curve(
+        &mut self,
+        class: &'static str,
+        timeline: &Timeline,
+        y: impl Fn(&TimeSlice) -> f64,
+    ) {
         let mut path = String::new();
         let mut path_command = "M";
         for (index, slice) in (0..).zip(&timeline.slices) {
@@ -320,7 +350,7 @@ impl Chart {
             path_command = "L";
         }
 
-        let _ = write!(self.svg, "<path class={class} d='{path}'/>");
+        self.draw_path(class, path);
     }
 
     fn draw_time_axis(&mut self) {
@@ -371,11 +401,7 @@ impl Chart {
 
     fn draw_grid_line(&mut self, y: f64, label: &str) {
         self.draw_text("value", MARGIN_LEFT - 8.0, y + 4.0, label);
-        let _ = write!(
-            self.svg,
-            "<path class=line d='M{MARGIN_LEFT} {y:.1}h{:.1}'/>",
-            self.width
-        );
+        self.draw_path("line", format!("M{MARGIN_LEFT} {y:.1}h{:.1}", self.width));
     }
 
     /// Marks a period below the latest panel.
@@ -391,22 +417,23 @@ impl Chart {
 
     fn draw_rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
         let x = self.x_of(period.start);
-        let width = (self.x_of(period.end) - x).max(1.0);
-        let _ = write!(
-            self.svg,
-            "<rect class={class} x='{x:.2}' y='{:.1}' width='{width:.2}' height='{:.1}'><title>{}</title></rect>",
-            y.start,
-            y.end - y.start,
-            escape(tooltip),
-        );
+        self.shapes.push(Shape::Rectangle {
+            class: class.to_owned(),
+            x,
+            y: y.start,
+            width: (self.x_of(period.end) - x).max(1.0),
+            height: y.end - y.start,
+            tooltip: tooltip.to_owned(),
+        });
     }
 
-    fn draw_text(&mut self, class: &str, x: f64, y: f64, text: &str) {
-        let _ = write!(
-            self.svg,
-            "<text class={class} x='{x:.1}' y='{y:.1}'>{}</text>",
-            escape(text)
-        );
+    fn draw_path(&mut self, class: &'static str, commands: String) {
+        self.shapes.push(Shape::Path { class, commands });
+    }
+
+    fn draw_text(&mut self, class: &'static str, x: f64, y: f64, text: &str) {
+        let text = text.to_owned();
+        self.shapes.push(Shape::Text { class, x, y, text });
     }
 
     /// The horizontal position of a time.
@@ -417,10 +444,18 @@ impl Chart {
 
 #[cfg(test)]
 mod tests {
+    use askama::Template;
+
     use super::*;
     use crate::fault::{Fault, FaultKind};
 
     const SECOND_NS: u64 = 1_000_000_000;
+
+    #[derive(Template)]
+    #[template(path = "_chart.html")]
+    struct ChartSvg<'a> {
+        chart: &'a Chart,
+    }
 
     #[test]
     fn every_fault_of_a_long_run_has_room_for_its_label() {
@@ -441,10 +476,8 @@ mod tests {
         let mut chart = Chart::new(&faults, 600 * SECOND_NS);
         chart.draw_fault_labels(&faults);
 
-        assert_eq!(
-            chart.svg.matches("rotate(-90)'>restart balancer<").count(),
-            120
-        );
+        let svg = ChartSvg { chart: &chart }.render().unwrap();
+        assert_eq!(svg.matches("rotate(-90)\">restart balancer<").count(), 120);
         for pair in faults.windows(2) {
             assert!(
                 (chart.x_of(pair[1].start_ns) - chart.x_of(pair[0].start_ns)).round()

@@ -4,7 +4,6 @@
 //! *site*.
 
 mod chart;
-mod escape;
 mod html;
 mod timeline;
 
@@ -366,7 +365,7 @@ pub(crate) fn write(
     file.flush()?;
 
     let mut file = create("report.html")?;
-    file.write_all(html::render_page(summary, history).as_bytes())?;
+    writeln!(file, "{}", html::render_page(summary, history)?)?;
     Ok(file.flush()?)
 }
 
