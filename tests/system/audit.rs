@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_core::KeyRange;
 use kv_proto::rewrite::Data;
-use quorate_harness::{DEADLINE, Launcher, eventually};
+use quorate_harness::{DEADLINE, Launcher, eventually, http_client};
 use serde_json::{Value, json};
 
 const KEY: &str = "pay/card";
@@ -98,7 +98,7 @@ fn requests_to_all_routes(openapi: &Value) -> Vec<(String, Value)> {
 /// expires.
 async fn response_contains_secret(url: &str, route: &str, body: &Value, timeout: Duration) -> bool {
     let (method, target) = route.split_once(' ').unwrap();
-    let request = reqwest::Client::new()
+    let request = http_client()
         .request(method.parse().unwrap(), format!("{url}{target}"))
         .timeout(timeout);
     let Ok(mut response) = request.body(body.to_string()).send().await else {
@@ -170,7 +170,7 @@ async fn every_returned_value_has_an_audit_line() {
         .await;
 
     let url = node.endpoints();
-    let http = reqwest::Client::new();
+    let http = http_client();
     let openapi = http
         .get(format!("{url}/openapi.json"))
         .send()

@@ -2,7 +2,7 @@
 
 use axum::{Router, body::Body, extract::Request, response::Response};
 use quorate_browser::Browser;
-use quorate_harness::{Launcher, System, put};
+use quorate_harness::{Launcher, System, http_client_without_redirects, put};
 use serde_json::json;
 
 const WINDOW_WIDTH: u32 = 1280;
@@ -24,12 +24,7 @@ async fn start_prefix_proxy(address: String) -> String {
 async fn forward(address: String, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none());
-    let request = client
-        .build()
-        .unwrap()
+    let request = http_client_without_redirects()
         .request(head.method, format!("http://{address}{}", head.uri));
 
     let response = request.headers(head.headers).body(body).send().await;

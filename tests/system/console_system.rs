@@ -4,8 +4,8 @@ use kv_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
 use kv_proto::internals::balancers::REPORT_HEADER;
 use quorate_browser::Browser;
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Launcher, Process, System, client_command, eventually,
-    reserve_ports,
+    BalancerPorts, Cluster, DEADLINE, Execute, Launcher, Process, System, client_command,
+    eventually, reserve_ports, start_balancer,
 };
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
@@ -32,19 +32,20 @@ async fn wait_for_output(cluster: &Cluster, line: &str, text: &str) -> String {
 }
 
 /// Starts a balancer for the nodes and for a site with one web app, which never responds.
-fn start_balancer(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
+fn start_site_balancer(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
     let port = reserve_ports(4);
-    let mut arguments = vec![
-        "balancer".to_owned(),
+    let mut all_flags = vec![
         format!("--seed={}", cluster.addresses()),
         format!("--web-seed=127.0.0.1:{}", port + 3),
-        format!("--listen-client=127.0.0.1:{port}"),
-        format!("--listen-http=127.0.0.1:{}", port + 1),
-        format!("--listen-stats=127.0.0.1:{}", port + 2),
         "--check-timeout=10s".to_owned(),
     ];
-    arguments.extend(flags.iter().map(ToString::to_string));
-    Process::start(name, cluster.dir(), arguments)
+    all_flags.extend(flags.iter().map(ToString::to_string));
+    start_balancer(
+        name,
+        cluster.dir(),
+        BalancerPorts::starting_at(port),
+        all_flags,
+    )
 }
 
 /// Opens the console of the first node, without a balancer.
@@ -181,11 +182,11 @@ async fn only_balancers_may_report_and_only_root_sees_instances() {
         .await;
     };
 
-    let edge = start_balancer(&cluster, "edge", &["--user=edge:secret"]);
+    let edge = start_site_balancer(&cluster, "edge", &["--user=edge:secret"]);
     edge.wait_until_logged("a role named balancer").await;
     assert_eq!(balancers("root").await, Value::Null);
 
-    let _named = start_balancer(&cluster, "named", &["--user=balancer:secret"]);
+    let _named = start_site_balancer(&cluster, "named", &["--user=balancer:secret"]);
     wait_for_count(1).await;
     run(&cluster, "user grant-role edge balancer --user root:secret").await;
     wait_for_count(2).await;

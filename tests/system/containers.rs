@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config};
 use quorate_harness::{
-    Browser, Execute, Load, Outcome, StateHash, eventually, programs, quorate_path, reserve_ports,
+    Browser, Execute, Load, Outcome, StateHash, eventually, get, http_client, programs,
+    quorate_path, reserve_ports,
 };
 use quorate_needs::Need;
 use serde_json::{Value, json};
@@ -352,9 +353,7 @@ impl ComposeProject {
     async fn wait_for_backends(&self, count: usize) {
         let stats = format!("http://127.0.0.1:{}/stats.json", self.http_port + 2);
         eventually(&format!("{count} nodes at the balancer"), || async {
-            let response = reqwest::get(&stats)
-                .await
-                .map_err(|error| error.to_string())?;
+            let response = get(&stats).await.map_err(|error| error.to_string())?;
             let stats: serde_json::Value =
                 response.json().await.map_err(|error| error.to_string())?;
 
@@ -824,7 +823,7 @@ async fn request_until_status(
     body: Option<&Value>,
 ) -> Value {
     let url = format!("http://127.0.0.1:{}{path}", project.http_port);
-    let http = reqwest::Client::new();
+    let http = http_client();
     eventually(&format!("{path} has status {status}"), || async {
         let request = match body {
             Some(body) => http.post(&url).json(body),
@@ -882,7 +881,7 @@ async fn the_shop_sells_in_containers() {
     shop.scale("node", 4);
     shop.scale("storefront", 5);
     assert_eq!(shop.containers("node").len(), 4);
-    let http = reqwest::Client::new();
+    let http = http_client();
     let url = format!("http://127.0.0.1:{}/", shop.http_port);
     eventually("pages come from five storefronts", || async {
         let mut hosts = BTreeSet::new();

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use quorate_harness::{
-    Browser, DEADLINE, Execute, Load, Outcome, clear_umask, eventually, list_accessible_to_others,
-    open_to_all, quorate, quorate_dir, quorate_path, reserve_ports,
+    Browser, DEADLINE, Execute, Load, Outcome, clear_umask, eventually, http_client,
+    list_accessible_to_others, open_to_all, quorate, quorate_dir, quorate_path, reserve_ports,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -236,7 +236,7 @@ async fn nodes_added_in_the_console_persist_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let base_port = reserve_ports(PORT_COUNT);
     let origin = format!("http://127.0.0.1:{base_port}");
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     let wait_for_five_voters = || {
         eventually("five voters", || async {
             let report = async {

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use quorate_browser::Browser;
 use quorate_harness::{
-    Cluster, Execute, Launcher, Load, Process, System, eventually, quorate, quorate_path,
-    reserve_ports, start_single_node,
+    Cluster, Execute, Launcher, Load, Process, System, eventually, get, http_client, quorate,
+    quorate_path, reserve_ports, start_single_node,
 };
 use serde_json::{Value, json};
 
@@ -60,13 +60,9 @@ async fn wait_for_status(cluster: &Cluster, node_index: usize, parts: &[&str]) -
     .await
 }
 
-fn http_client() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
-}
-
 /// The body of a response, or the error.
-async fn get(url: &str) -> String {
-    let text = async { http_client().get(url).send().await?.text().await };
+async fn body_or_error(url: &str) -> String {
+    let text = async { get(url).await?.text().await };
     text.await.unwrap_or_else(|error| error.to_string())
 }
 
@@ -106,7 +102,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     cluster.start_all();
     cluster.ready().await;
     let url = cluster.members[0].client_url.clone();
-    let metrics = async || get(&format!("{url}/metrics")).await;
+    let metrics = async || body_or_error(&format!("{url}/metrics")).await;
 
     wait_for_status(
         &cluster,
@@ -179,7 +175,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     )
     .await;
     wait_for_text(&[r#""problems":[]"#], async || {
-        get(&format!("{url}/v1/cluster")).await
+        body_or_error(&format!("{url}/v1/cluster")).await
     })
     .await;
     wait_for_check_exit_code(EXIT_HEALTHY, &url).await;
@@ -229,7 +225,7 @@ async fn expiring_certificate_and_client_on_peer_port_are_reported() {
     // Only the first digit of the Unix time is matched.
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
     let metrics_url = format!("http://127.0.0.1:{metrics_port}/metrics");
-    wait_for_text(&[expiry], async || get(&metrics_url).await).await;
+    wait_for_text(&[expiry], async || body_or_error(&metrics_url).await).await;
 
     wait_for_text(&["this is the peer port; use"], async || {
         run_on_port(peer_port, "get a").await

@@ -1,7 +1,7 @@
 //! Tests the response fields, metrics and etcdctl flags that etcd has added since 3.5. The expected
 //! values are those of etcd 3.7.1.
 
-use quorate_harness::{Cluster, Execute, Launcher, client_command};
+use quorate_harness::{Cluster, Execute, Launcher, client_command, get, http_client};
 use serde_json::{Value, json};
 
 struct TestNode {
@@ -51,16 +51,8 @@ impl TestNode {
     }
 }
 
-fn http_client() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
-}
-
 async fn get_text(url: &str, path: &str) -> String {
-    let response = http_client()
-        .get(format!("{url}/{path}"))
-        .send()
-        .await
-        .unwrap();
+    let response = get(format!("{url}/{path}")).await.unwrap();
     response.error_for_status().unwrap().text().await.unwrap()
 }
 

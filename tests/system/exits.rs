@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_harness::{
-    DEADLINE, Execute, Load, Process, System, client_command, eventually, quorate, quorate_path,
-    reserve_ports,
+    DEADLINE, Execute, Load, Process, System, client_command, eventually, http_client, quorate,
+    quorate_path, reserve_ports,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -163,7 +163,7 @@ async fn node_exits_with_an_error_when_its_store_cannot_write() {
 
     let mut system = System::start(ONE_NODE).await;
     // This connection is made while the node can still accept one.
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     let url = system.cluster.urls().remove(0);
     let put = async |value: Vec<u8>| {
         http.put(format!("{url}/v1/kv/a"))
@@ -210,7 +210,7 @@ async fn node_exits_with_an_error_when_its_store_cannot_write() {
 
 /// Reads through a node until the task is aborted. Reads fail while the node is down.
 async fn keep_reading(url: String) {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     loop {
         let _ = http.get(format!("{url}/v1/kv/a")).send().await;
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,21 +1,11 @@
 //! The warnings of servers that let other machines use a store without credentials.
 
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Launcher, Process, client_command, eventually, reserve_ports,
+    Cluster, DEADLINE, Execute, Launcher, Process, client_command, enable_auth, eventually,
+    reserve_ports,
 };
 
 const WARNING: &str = "authentication is disabled";
-
-async fn enable_auth(cluster: &Cluster) {
-    for line in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
-        let mut command = client_command(&cluster.endpoints(), line);
-        command.run_async().await.assert_success();
-    }
-}
 
 /// Starts a balancer that listens for clients on `ip`, and returns it with that address.
 fn start_balancer(cluster: &Cluster, name: &str, ip: &str) -> (Process, String) {
@@ -56,7 +46,7 @@ async fn balancer_warns_only_if_it_opens_a_store_without_authentication() {
 
     assert!(!cluster.nodes[0].log().contains(WARNING));
     assert_no_warning(&cluster, "local", "127.0.0.1").await;
-    enable_auth(&cluster).await;
+    enable_auth(&cluster.endpoints(), &[]).await;
     assert_no_warning(&cluster, "protected", "0.0.0.0").await;
 }
 
@@ -78,7 +68,7 @@ async fn node_warns_until_authentication_is_enabled() {
         ))
         .await;
 
-    enable_auth(&cluster).await;
+    enable_auth(&cluster.endpoints(), &[]).await;
     cluster.kill_all();
     let first_run_bytes = cluster.nodes[0].log().len();
     cluster.start_all();

@@ -7,7 +7,10 @@ use std::{collections::BTreeSet, fs};
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_proto::Method;
-use quorate_harness::{Cluster, DEADLINE, Execute, Finished, Launcher, client_command, eventually};
+use quorate_harness::{
+    Cluster, DEADLINE, Execute, Finished, Launcher, client_command, eventually, http_client,
+    http_client_with_timeout,
+};
 use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -39,8 +42,7 @@ async fn routes_with_status(
     headers: &[(&str, &str)],
     condition: impl Fn(StatusCode) -> bool,
 ) -> BTreeSet<String> {
-    let http = reqwest::Client::builder().no_proxy().timeout(DEADLINE);
-    let http = http.build().unwrap();
+    let http = http_client_with_timeout(DEADLINE);
     let document = http.get(format!("http://{address}/openapi.json")).send();
     let document: Value = document.await.unwrap().json().await.unwrap();
 
@@ -220,7 +222,7 @@ async fn start_and_expect_waiting(cluster: &mut Cluster) {
 }
 
 async fn expect_unready(address: &str, reason: &str) {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     eventually(reason, || async {
         let response = http.get(format!("http://{address}/readyz")).send().await;
         let response = response.map_err(|error| error.to_string())?;

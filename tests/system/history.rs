@@ -4,7 +4,7 @@
 use std::{fs, path::Path, process::Command};
 
 use quorate_harness::{
-    Execute, Finished, Launcher, System, client_command, eventually, quorate_path,
+    Execute, Finished, Launcher, System, client_command, eventually, http_client, quorate_path,
 };
 use serde_json::{Value, json};
 
@@ -298,7 +298,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
     Cli::new(&url, ANONYMOUS).run("put app/large/1 secret");
 
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
-    let http = reqwest::Client::new();
+    let http = http_client();
     let usage = eventually("a busy client", || async {
         let read = http
             .get(format!("{url}/v1/kv/app/large/1"))

@@ -16,13 +16,13 @@ use std::process::Command;
 use clap::Args;
 use kv_node::cli::like_etcd::rewrite;
 use quorate_harness::{
-    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+    DEADLINE, Execute, Process, eventually, get, quorate, quorate_path, reserve_ports,
 };
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
 
 async fn http_status(url: &str) -> Result<u16, String> {
-    let response = reqwest::get(url).await.map_err(|error| error.to_string())?;
+    let response = get(url).await.map_err(|error| error.to_string())?;
     Ok(response.status().as_u16())
 }
 

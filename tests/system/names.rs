@@ -6,7 +6,8 @@ use chrono::{DateTime, TimeDelta};
 use kv_names::internals::{Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{
-    Execute, Finished, Outcome, System, client_command, eventually, put_request,
+    Execute, Finished, Outcome, System, client_command, eventually, http_client, put_request,
+    run_client,
 };
 use serde_json::Value;
 
@@ -29,14 +30,9 @@ fn names(system: &System, words: &str, arguments: &[&str]) -> Finished {
     command.args(arguments).run()
 }
 
-fn run_client(system: &System, line: &str) -> String {
-    let mut command = client_command(&system.kv_address(), line);
-    command.run().assert_success()
-}
-
 /// Registers a name through the JSON API, and returns the entry or the error.
 async fn post(system: &System, name: &str) -> Value {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     let request = http.post(format!("{}/api/names", system.site()));
     let response = request.json(&serde_json::json!({"name": name})).send();
     response.await.unwrap().json().await.unwrap()
@@ -174,8 +170,8 @@ async fn a_flood_is_removed_after_a_preview_and_restored_by_the_printed_command(
 async fn a_removal_repairs_what_deleting_single_keys_has_left() {
     let system = start_with_names(&["Ada", "Grace", "Alan"]).await;
     write_flood(&system, 150).await;
-    run_client(&system, "del --prefix names/by-name/spam");
-    let deletion = run_client(&system, "del names/by-name/grace -w json");
+    run_client(&system.kv_address(), "del --prefix names/by-name/spam");
+    let deletion = run_client(&system.kv_address(), "del names/by-name/grace -w json");
     let revision = &serde_json::from_str::<Value>(&deletion).unwrap()["header"]["revision"];
 
     let output = names(&system, "remove alan", &[]).assert_success();
@@ -186,7 +182,7 @@ async fn a_removal_repairs_what_deleting_single_keys_has_left() {
     assert_eq!(key_count(&system).await, 3);
 
     // The undo restores only the primary key. The list shows the name all the same.
-    run_client(&system, &format!("undo {revision} --yes"));
+    run_client(&system.kv_address(), &format!("undo {revision} --yes"));
     assert_eq!(system.browser().names().await.unwrap(), ["Grace", "Ada"]);
     let output = names(&system, "remove --leftovers", &[]).assert_success();
     assert!(
@@ -195,8 +191,8 @@ async fn a_removal_repairs_what_deleting_single_keys_has_left() {
     );
     assert_eq!(key_count(&system).await, 6);
 
-    run_client(&system, "del --prefix names/by-name/");
-    run_client(&system, "del --prefix names/by-time/");
+    run_client(&system.kv_address(), "del --prefix names/by-name/");
+    run_client(&system.kv_address(), "del --prefix names/by-time/");
     names(&system, "remove --leftovers", &[]).assert_success();
     assert_eq!(key_count(&system).await, 0);
 }
@@ -253,7 +249,7 @@ async fn the_role_of_the_web_app_is_enough_even_in_a_full_store() {
         "user add bob:secret",
         "auth enable",
     ] {
-        run_client(&system, line);
+        run_client(&system.kv_address(), line);
     }
 
     names(&system, "list --user bob:secret", &[]).assert_failure(1, "grant-permission");

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Execute, Load, Process, System, client_command, eventually, reserve_ports};
+use quorate_harness::{
+    Execute, Load, Process, System, client_command, eventually, http_client, reserve_ports,
+};
 use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
@@ -89,7 +91,7 @@ impl Prometheus {
         ];
         Prometheus {
             api_url: format!("http://{address}/api/v1"),
-            http: reqwest::Client::builder().no_proxy().build().unwrap(),
+            http: http_client(),
             _process: Process::start_program(
                 Path::new("prometheus"),
                 "prometheus",

@@ -2,10 +2,9 @@
 //! of the balancer and the web app, and the nodes' log messages about users. Also tests
 //! `--host-whitelist`.
 
-use std::path::Path;
-
 use quorate_harness::{
-    Browser, Execute, Launcher, Outcome, Process, eventually, quorate, reserve_ports,
+    BalancerPorts, Browser, Execute, Launcher, Outcome, Process, eventually, quorate,
+    reserve_ports, start_balancer,
 };
 
 /// Offsets in a `PortRange`. Each balancer has three consecutive ports.
@@ -25,35 +24,10 @@ impl PortRange {
     fn address(&self, offset: u16) -> String {
         format!("127.0.0.1:{}", self.first + offset)
     }
-}
 
-/// A balancer that initially knows only one node. Its ports for clients, HTTP and statistics are at
-/// `first_offset` and the next two offsets.
-fn start_balancer(
-    name: &str,
-    seed: &str,
-    ports: &PortRange,
-    first_offset: u16,
-    dir: &Path,
-    login_flags: &[&str],
-) -> Process {
-    let client = ports.address(first_offset);
-    let http = ports.address(first_offset + HTTP_OFFSET);
-    let stats = ports.address(first_offset + STATS_OFFSET);
-    let args = [
-        "balancer",
-        "--seed",
-        seed,
-        "--web-service",
-        "webapp",
-        "--listen-client",
-        &client,
-        "--listen-http",
-        &http,
-        "--listen-stats",
-        &stats,
-    ];
-    Process::start(name, dir, args.iter().chain(login_flags).copied())
+    fn of_balancer(&self, offset: u16) -> BalancerPorts {
+        BalancerPorts::starting_at(self.first + offset)
+    }
 }
 
 /// The number of usable nodes and web apps of a balancer.
@@ -137,13 +111,12 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     );
 
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
+    let backend_flags = ["--seed", node, "--web-service", "webapp"];
     let mut anonymous = start_balancer(
         "anonymous",
-        node,
-        &ports,
-        ANONYMOUS_BALANCER,
         cluster.dir(),
-        &[],
+        ports.of_balancer(ANONYMOUS_BALANCER),
+        backend_flags,
     );
     let stats = ports.address(ANONYMOUS_BALANCER + STATS_OFFSET);
     let (nodes, web_apps) = (1, 0);
@@ -160,11 +133,9 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
     let login_flags = ["--user", "balancer", "--password-file", &file];
     let mut authenticated = start_balancer(
         "known",
-        node,
-        &ports,
-        AUTHENTICATED_BALANCER,
         cluster.dir(),
-        &login_flags,
+        ports.of_balancer(AUTHENTICATED_BALANCER),
+        [backend_flags, login_flags].concat(),
     );
     let stats = ports.address(AUTHENTICATED_BALANCER + STATS_OFFSET);
     let (nodes, web_apps) = (3, 0);

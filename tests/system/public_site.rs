@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use quorate_harness::{Execute, System, client_command, eventually, quorate};
+use quorate_harness::{Execute, System, eventually, http_client_builder, quorate, run_client};
 use reqwest::{RequestBuilder, Response, redirect::Policy};
 use serde_json::json;
 
@@ -17,8 +17,7 @@ struct Visitor {
 
 impl Visitor {
     fn at(system: &System, address: &str) -> Visitor {
-        let http = reqwest::Client::builder()
-            .no_proxy()
+        let http = http_client_builder()
             .redirect(Policy::none())
             .local_address(address.parse::<IpAddr>().unwrap());
         Visitor {
@@ -76,11 +75,6 @@ async fn start(node_flags: &[&str], balancer_flags: &[&str], web_flags: &[&str])
     system
 }
 
-fn run_client(system: &System, line: &str) -> String {
-    let mut command = client_command(&system.kv_address(), line);
-    command.run().assert_success()
-}
-
 /// Sends new names until one is limited, and returns that name with its response. On a slow
 /// machine, the limit refills meanwhile, so the number of names is not fixed.
 async fn flood(request: impl Fn(&str) -> RequestBuilder) -> (String, Response) {
@@ -129,7 +123,7 @@ async fn a_flood_limits_only_its_own_address_and_resending_is_free() {
         303
     );
     for number in 0..3 {
-        run_client(&system, &format!("put setting {number}"));
+        run_client(&system.kv_address(), &format!("put setting {number}"));
     }
 
     let proxy = Visitor::at(&system, "127.0.0.9");
@@ -159,7 +153,7 @@ async fn registration_closes_at_the_limit_and_opens_after_a_removal() {
     assert_eq!(visitor.submit("Grace").await.0, 303);
     assert_eq!(visitor.post_json("Grace").await.status(), 409);
 
-    run_client(&system, "names remove ada");
+    run_client(&system.kv_address(), "names remove ada");
     assert!(!visitor.get("/").await.1.contains("Registration is closed"));
     assert_eq!(visitor.submit("Alan").await.0, 303);
 }
@@ -204,16 +198,16 @@ async fn visitors_see_nothing_that_is_meant_for_the_operator() {
     assert_eq!(visitor.submit("Bruce 李小龍").await.0, 303);
 
     // The store's error for a quota contains the command that raises it.
-    run_client(&system, "quota set names/ --keys 3");
+    run_client(&system.kv_address(), "quota set names/ --keys 3");
     let (status, page) = visitor.submit("Ada").await;
     assert_eq!(status, 403);
     assert!(page.contains("Registration is closed"), "{page}");
 
     // The web apps have no user, so the store now rejects them.
-    run_client(&system, "user add root:secret");
-    run_client(&system, "role add root");
-    run_client(&system, "user grant-role root root");
-    run_client(&system, "auth enable");
+    run_client(&system.kv_address(), "user add root:secret");
+    run_client(&system.kv_address(), "role add root");
+    run_client(&system.kv_address(), "user grant-role root root");
+    run_client(&system.kv_address(), "auth enable");
     for path in ["/", "/api/names", "/readyz"] {
         let (_, body) = visitor.get(path).await;
         assert!(!body.contains("etcdserver"), "{path}: {body}");
@@ -244,5 +238,5 @@ async fn the_certificate_of_the_site_leaves_the_port_of_the_store_unchanged() {
         page.contains("is registered") && page.contains("https://127.0.0.1"),
         "{page}"
     );
-    assert!(run_client(&system, "names list").ends_with("  Ada\n"));
+    assert!(run_client(&system.kv_address(), "names list").ends_with("  Ada\n"));
 }

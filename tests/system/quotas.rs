@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use quorate_harness::{
-    Execute, Launcher, System, client_command, eventually, put_eventually, quorate_path,
+    Execute, Launcher, System, client_command, eventually, http_client, put_eventually,
+    quorate_path,
 };
 use serde_json::{Value, json};
 
@@ -33,7 +34,7 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
 
     // The web app stores its data under `names/`, and must pass the rejection on to its client.
     run("quota set names/ --keys 0").assert_success();
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     let request = http.post(format!("{}/api/names", system.site()));
     let response = request.json(&json!({"name": "Ada"})).send().await.unwrap();
     let body = response.text().await.unwrap();

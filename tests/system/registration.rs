@@ -7,7 +7,9 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate_harness::{Browser, DEADLINE, Outcome, StateHash, System, eventually};
+use quorate_harness::{
+    Browser, DEADLINE, Outcome, StateHash, System, eventually, http_client_without_redirects,
+};
 
 /// The names on the pages, newest first. A read can fail during an election.
 async fn list_names(browser: &Browser) -> Vec<String> {
@@ -179,8 +181,7 @@ async fn registrations_have_one_winner_and_definite_outcomes_during_leader_failu
     let mut system = System::start(3).await;
     let site = system.site();
     register_with_retries(&system.browser(), "first").await;
-    let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    let http = http.no_proxy().build().unwrap();
+    let http = http_client_without_redirects();
 
     // The count includes the name "first".
     let name_count = Cell::new(1);

@@ -4,7 +4,7 @@
 mod scaling;
 
 use quorate_harness::{
-    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+    DEADLINE, Execute, Process, eventually, get, quorate, quorate_path, reserve_ports,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -56,7 +56,7 @@ impl TestHosts {
     async fn run_when_ready(&self, host: u16, line: &str) -> String {
         let ready_url = format!("{}/readyz", self.client_url(host));
         eventually(&ready_url, || async {
-            let response = reqwest::get(&ready_url)
+            let response = get(&ready_url)
                 .await
                 .and_then(reqwest::Response::error_for_status);
             response.map_err(|error| error.to_string())

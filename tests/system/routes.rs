@@ -15,7 +15,8 @@ use kv_client::Client;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
 use quorate_harness::{
-    Browser, Cluster, Launcher, Process, eventually, put_eventually, reserve_ports,
+    BalancerPorts, Browser, Cluster, Launcher, Process, eventually, http_client_builder,
+    put_eventually, reserve_ports, start_balancer,
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -69,16 +70,13 @@ impl BalancerFixture {
         cluster.start_all();
         let node = cluster.addresses();
         let first_port = reserve_ports(3);
-        let [kv, http, stats] =
-            [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
+        let [http, stats] = [1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
 
-        let listen = format!("--listen-client {kv} --listen-http {http} --listen-stats {stats}");
+        let ports = BalancerPorts::starting_at(first_port);
         // With `--web-routes`, the balancer routes requests by the paths that services announce.
-        let command = format!(
-            "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
-        );
+        let flags = format!("--seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX}");
         BalancerFixture {
-            balancer: Process::start("balancer", dir, command.split(' ')),
+            balancer: start_balancer("balancer", dir, ports, flags.split(' ')),
             client: cluster.client(),
             _cluster: cluster,
             browser: Browser::new(format!("http://{http}")),
@@ -220,8 +218,7 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
         .await;
     fixture.wait_for_response("/", 200, "home").await;
 
-    let greedy_client = reqwest::Client::builder().no_proxy();
-    let greedy_client = greedy_client
+    let greedy_client = http_client_builder()
         .local_address(IpAddr::from([127, 0, 0, 2]))
         .build()
         .unwrap();

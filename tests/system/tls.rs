@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use kv_tls::testing::{Authority, Wanted as CertificateOptions};
 use quorate_harness::{
-    Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
+    BalancerPorts, Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
+    start_balancer,
 };
 use quorate_oracle as real_etcd;
 
@@ -338,21 +339,17 @@ async fn node_warns_about_an_unauthenticated_peer_port() {
 
 /// Starts a balancer with `flags`, in which `DIR` stands for `dir`. Returns the process, its client
 /// port and its statistics port.
-async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
-    let client_port = reserve_ports(2);
-    let stats_port = client_port + 1;
-    let line = format!(
-        "balancer --listen-client 127.0.0.1:{client_port} --listen-stats 127.0.0.1:{stats_port} {flags}"
-    );
-    let args = line
+async fn start_live_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
+    let ports = BalancerPorts::without_http(reserve_ports(2));
+    let flags = flags
         .split(' ')
         .map(|word| word.replace("DIR", dir.to_str().unwrap()));
 
-    let mut balancer = Process::start("balancer", dir, args);
+    let mut balancer = start_balancer("balancer", dir, ports, flags);
     balancer
-        .wait_until_url_succeeds(&format!("http://127.0.0.1:{stats_port}/livez"))
+        .wait_until_url_succeeds(&format!("http://127.0.0.1:{}/livez", ports.stats))
         .await;
-    (balancer, client_port, stats_port)
+    (balancer, ports.client, ports.stats)
 }
 
 #[tokio::test]
@@ -376,7 +373,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
          --client-crl-file DIR/ca.crl --client-cert-allowed-hostname localhost",
         reserve_ports(1)
     );
-    let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
+    let (balancer, port, stats_port) = start_live_balancer(dir, &flags).await;
     let [curl_valid, curl_revoked, curl_wrong_host] = ["good", "lost", "stranger"].map(|name| {
         format!("curl -sS --cacert ca.pem --cert {name}.pem --key {name}-key.pem https://127.0.0.1:{port}/v1/balancer/health")
     });
@@ -437,7 +434,7 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
         "--seed https://127.0.0.1:{node_port} {server_flags} --backend-cacert DIR/old.pem --backend-cert DIR/old.pem \
          --backend-key DIR/old-key.pem"
     );
-    let (balancer, port, stats_port) = start_balancer(dir, &flags).await;
+    let (balancer, port, stats_port) = start_live_balancer(dir, &flags).await;
 
     // The node and the balancer each warn about their client's certificate. The balancer also warns
     // about the files in its own flags.

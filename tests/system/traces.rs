@@ -25,7 +25,7 @@ use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::Status
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_harness::{
-    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+    DEADLINE, Execute, Process, eventually, get, http_client, quorate, quorate_path, reserve_ports,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -237,7 +237,7 @@ impl Server {
         };
 
         eventually("a server that responds", || async {
-            let response = reqwest::get(format!("{}/readyz", server.url)).await;
+            let response = get(format!("{}/readyz", server.url)).await;
             let response = response.and_then(reqwest::Response::error_for_status);
             response.map_err(|error| format!("{error}: {}", server.process.log_tail()))
         })
@@ -251,7 +251,7 @@ impl Server {
         path: &str,
         headers: &[(&str, &str)],
     ) -> BTreeMap<String, String> {
-        let request = reqwest::Client::new().get(format!("{}{path}", self.url));
+        let request = http_client().get(format!("{}{path}", self.url));
         let request = headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, *value)
         });

@@ -10,8 +10,8 @@ use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest};
 use quorate_harness::{
-    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, put_request, quorate,
-    reserve_ports,
+    BalancerPorts, Browser, Cluster, Execute, Launcher, Process, client_command, eventually,
+    put_request, quorate, reserve_ports, start_balancer,
 };
 use serde_json::json;
 
@@ -32,11 +32,13 @@ struct Balancer {
 impl Balancer {
     fn start(dir: &Path, flags: &str) -> Balancer {
         let port = reserve_ports(3);
-        let [http, client, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
-        let line = format!(
-            "balancer {flags} --check-timeout 10s --listen-http {http} --listen-client {client} --listen-stats {stats}"
-        );
-        let process = Process::start(&format!("balancer-{port}"), dir, line.split(' '));
+        let ports = BalancerPorts {
+            http: Some(port),
+            client: port + 1,
+            stats: port + 2,
+        };
+        let flags = flags.split(' ').chain(["--check-timeout=10s"]);
+        let process = start_balancer(&format!("balancer-{port}"), dir, ports, flags);
         Balancer { process, port }
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use kv_process::child::Signal;
 use parking_lot::Mutex;
-use quorate_harness::{DEADLINE, Process, eventually};
+use quorate_harness::{DEADLINE, Process, eventually, http_client_with_timeout};
 use tokio::task::JoinSet;
 
 use super::fixture::{AnnounceFixture, url, wait_for_all_instances, wait_for_exit_code};
@@ -33,11 +33,7 @@ impl SiteLoad {
     fn start(web_port: u16, method: &reqwest::Method) -> SiteLoad {
         let response_count = Arc::new(AtomicUsize::new(0));
         let failures = Arc::new(Mutex::new(Vec::new()));
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(DEADLINE)
-            .build()
-            .unwrap();
+        let http = http_client_with_timeout(DEADLINE);
 
         let mut tasks = JoinSet::new();
         for _ in 0..3 {

@@ -7,7 +7,7 @@
 
 use futures::{StreamExt, stream};
 use kv_proto::etcdserverpb::{WatchRequest, watch_client::WatchClient};
-use quorate_harness::{DEADLINE, eventually};
+use quorate_harness::{DEADLINE, eventually, get};
 use tokio::time::timeout;
 
 use super::{Site, TestEnvironment};
@@ -291,7 +291,7 @@ async fn a_former_primary_serves_no_watches_until_it_follows_its_successor() {
         "{}/v1/kv/a?watch&consistency=serializable",
         east.endpoints()
     );
-    let rest_watch = async || reqwest::get(&rest_url).await.unwrap();
+    let rest_watch = async || get(&rest_url).await.unwrap();
 
     let mut grpc = grpc_watch(east.endpoints()).await.unwrap().into_inner();
     let rest = rest_watch().await;

@@ -12,6 +12,7 @@ use axum::{
 };
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
+use quorate_harness::http_client;
 use tokio::net::TcpListener;
 
 use super::TestEnvironment;
@@ -61,7 +62,7 @@ impl Proxy {
 
         let proxy = Proxy {
             upstream,
-            client: reqwest::Client::builder().no_proxy().build().unwrap(),
+            client: http_client(),
             fault: Arc::default(),
             variables,
         };

@@ -6,7 +6,7 @@
 use kv_client::{Client, Config, Rewrite};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use kv_proto::mvccpb::KeyValue;
-use quorate_harness::{DEADLINE, eventually, put, reserve_ports};
+use quorate_harness::{DEADLINE, eventually, http_client, put, reserve_ports};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -114,10 +114,6 @@ impl CheckerFixture {
         self.demo.signal(Signal::INT);
         assert!(self.demo.wait_for_exit().await.success());
     }
-}
-
-fn http_client() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
 fn client_at(port: u16) -> Client {

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_client::{Client, Config};
-use quorate_harness::{Cluster, FaultyDisk, Launcher, Wait, quorate_path};
+use quorate_harness::{
+    Cluster, FaultyDisk, Launcher, Wait, http_client_with_timeout, quorate_path,
+};
 
 use super::ledger::{Ledger, read_all};
 use super::{CaseResult, sweep_env_var};
@@ -54,11 +56,7 @@ impl SweepCluster {
             cluster,
             ledger: Ledger::default(),
             compares_hashes: true,
-            http: reqwest::Client::builder()
-                .no_proxy()
-                .timeout(Duration::from_secs(2))
-                .build()
-                .unwrap(),
+            http: http_client_with_timeout(Duration::from_secs(2)),
             _dir: dir,
         }
     }

@@ -13,7 +13,7 @@ use kv_proto::{
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, RangeResponse},
     mvccpb::KeyValue,
 };
-use quorate_harness::{DEADLINE, Execute, put};
+use quorate_harness::{DEADLINE, Execute, http_client_with_timeout, put};
 use quorate_oracle as oracle;
 
 use super::target::Target;
@@ -63,11 +63,7 @@ async fn compact_and_read_keys(client: &Client) -> Vec<KeyValue> {
 
 /// Calls a method of the JSON gateway.
 async fn call_gateway(target: &Target, path: &str, body: String) {
-    let http = reqwest::Client::builder()
-        .no_proxy()
-        .timeout(DEADLINE)
-        .build()
-        .unwrap();
+    let http = http_client_with_timeout(DEADLINE);
     let request = http
         .post(format!("{}/v3/{path}", target.endpoint()))
         .body(body);

@@ -5,7 +5,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, Process, quorate, reserve_ports};
+use quorate_harness::{
+    BalancerPorts, Cluster, DEADLINE, Execute, Launcher, Process, quorate, reserve_ports,
+    start_balancer,
+};
 use quorate_oracle as oracle;
 
 /// The cost is low because etcdctl logs in for every command, and gives up after two seconds. Both
@@ -99,11 +102,7 @@ impl Target {
         let cluster = launcher(member_count).start().await;
 
         let port = reserve_ports(3);
-        let args = [
-            "balancer".to_owned(),
-            format!("--listen-client=127.0.0.1:{port}"),
-            format!("--listen-http=127.0.0.1:{}", port + 1),
-            format!("--listen-stats=127.0.0.1:{}", port + 2),
+        let flags = [
             // The nodes that the balancer contacts first.
             format!("--seed={}", cluster.addresses()),
             // Under the load of `etcdctl check`, a node that is not optimized can miss a health
@@ -111,7 +110,8 @@ impl Target {
             "--check-timeout=60s".to_owned(),
         ];
 
-        let mut balancer = Process::start("balancer", cluster.dir(), args);
+        let ports = BalancerPorts::starting_at(port);
+        let mut balancer = start_balancer("balancer", cluster.dir(), ports, flags);
         let endpoint = format!("http://127.0.0.1:{port}");
         balancer
             .wait_until_url_succeeds(&format!("{endpoint}/readyz"))

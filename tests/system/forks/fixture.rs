@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 
 use kv_process::child::Signal;
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, quorate_dir, reserve_ports,
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, http_client_with_timeout,
+    quorate_dir, reserve_ports,
 };
 use serde_json::Value;
 
@@ -364,11 +365,7 @@ impl ForkFixture {
         path: &str,
         body: &'static str,
     ) -> reqwest::Response {
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(DEADLINE)
-            .build()
-            .unwrap();
+        let http = http_client_with_timeout(DEADLINE);
         let request = http.post(format!("{}/v3/{path}", self.url(index)));
         request.body(body).send().await.unwrap()
     }

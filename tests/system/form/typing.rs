@@ -2,7 +2,7 @@
 //! long as the visitor needs.
 
 use quorate_browser::{Browser, ENTER};
-use quorate_harness::{Execute, Outcome, System, client_command};
+use quorate_harness::{Outcome, System, run_client};
 use rustix::process::Signal;
 
 use super::READ_NAME_INPUT_JS;
@@ -84,11 +84,6 @@ async fn a_limited_visitor_keeps_the_name_and_an_open_page_follows_a_block() {
         return;
     }
     let (system, browser) = open_form(&["--max-writes-per-minute=1"]).await;
-    let run_client = |line| {
-        client_command(&system.kv_address(), line)
-            .run()
-            .assert_success()
-    };
 
     // One of the names must exceed the limit, even if a minute passes before the second.
     browser.type_keys(&format!("Ada{ENTER}")).await;
@@ -102,10 +97,10 @@ async fn a_limited_visitor_keeps_the_name_and_an_open_page_follows_a_block() {
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Alan");
 
     browser.go(&format!("{}/names/Ada", system.site())).await;
-    run_client("names block ada");
+    run_client(&system.kv_address(), "names block ada");
     browser
         .wait_for_text("This site does not accept this name")
         .await;
-    run_client("names unblock ada");
+    run_client(&system.kv_address(), "names unblock ada");
     browser.wait_for_text("This name is still available").await;
 }

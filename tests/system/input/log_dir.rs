@@ -5,7 +5,9 @@
 
 use std::{fs, path::Path, process::Command};
 
-use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate_path, reserve_ports};
+use quorate_harness::{
+    DEADLINE, Execute, Process, eventually, http_client, quorate_path, reserve_ports,
+};
 
 /// A directory and two ports for single-node clusters, which a test starts one after the other.
 struct TestHost {
@@ -40,7 +42,7 @@ impl TestHost {
 
     /// Repeats a request for the key `a` until it succeeds, and returns the body of the response.
     async fn request_key(&self, method: reqwest::Method, value: &'static str) -> String {
-        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let http = http_client();
         let url = format!("http://127.0.0.1:{}/v1/kv/a", self.port);
         eventually(&url, || async {
             let response = http.request(method.clone(), &url).body(value).send().await;

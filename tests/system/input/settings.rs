@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_harness::{
-    DEADLINE, Execute, Process, eventually, quorate, quorate_path, reserve_ports,
+    DEADLINE, Execute, Process, eventually, get, http_client, quorate, quorate_path, reserve_ports,
 };
 use tempfile::TempDir;
 
@@ -80,7 +80,7 @@ impl TestHost {
             // Panics if the node has exited.
             node.assert_no_unexpected_exit();
             async {
-                let response = reqwest::get(&url)
+                let response = get(&url)
                     .await
                     .and_then(|response| response.error_for_status());
                 response.map(drop).map_err(|error| error.to_string())
@@ -232,9 +232,7 @@ async fn env_file_from_windows_is_accepted_and_typos_are_reported() {
     }
     assert!(!log.contains("QUORATE_WEB_LISTEN"), "{log}");
 
-    let v2 = reqwest::get(format!("{}/v2/keys/a", host.client_url))
-        .await
-        .unwrap();
+    let v2 = get(format!("{}/v2/keys/a", host.client_url)).await.unwrap();
     assert_eq!(v2.status(), 404);
     assert!(
         v2.text()
@@ -307,7 +305,7 @@ peer-transport-security:
         .map(|n| serde_json::json!({"request_put": {"key": format!("k{n:03}")}}))
         .collect();
     let txn = serde_json::json!({"success": puts});
-    let request = reqwest::Client::new().post(format!("{}/v3/kv/txn", host.client_url));
+    let request = http_client().post(format!("{}/v3/kv/txn", host.client_url));
     assert_eq!(request.json(&txn).send().await.unwrap().status(), 200);
 
     let log = node.log();
@@ -413,7 +411,7 @@ async fn balancer_tolerates_stray_characters_in_variables() {
     let balancer = host.start(&variables, &["balancer"]);
     // The balancer only listens on the HTTP port with --web-routes.
     eventually("the HTTP port", || async {
-        let response = reqwest::get(format!("http://127.0.0.1:{}/", port + 1)).await;
+        let response = get(format!("http://127.0.0.1:{}/", port + 1)).await;
         response.map_err(|error| format!("{error}: {}", balancer.log()))
     })
     .await;

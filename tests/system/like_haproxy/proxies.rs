@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use quorate_harness::{
-    DEADLINE, Process, eventually, put, python_venv_bin, reserve_ports, start_single_node,
+    BalancerPorts, DEADLINE, Process, eventually, get, put, python_venv_bin, reserve_ports,
+    start_balancer, start_single_node,
 };
 use quorate_needs::Need;
 use serde_json::{Value, json};
@@ -125,7 +126,8 @@ impl<'a> Proxies<'a> {
         let haproxy_process = Process::start_program(&env.haproxy, "haproxy", dir, args);
         let linearizable = true;
         let members = client.member_list(linearizable).await.unwrap().members;
-        let balancer_process = start_balancer(dir, &members[0].client_ur_ls[0], balancer_port);
+        let balancer_process =
+            start_routing_balancer(dir, &members[0].client_ur_ls[0], balancer_port);
 
         wait_until_listening(haproxy_port).await;
         let stats_port = balancer_port + 1;
@@ -187,20 +189,22 @@ impl<'a> Proxies<'a> {
 }
 
 /// Starts a balancer whose ports for HTTP, for stats and for clients of the store begin at `port`.
-fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
-    let args = [
-        "balancer".to_owned(),
+fn start_routing_balancer(dir: &Path, node: &str, port: u16) -> Process {
+    let ports = BalancerPorts {
+        http: Some(port),
+        stats: port + 1,
+        client: port + 2,
+    };
+    let flags = [
         // Routes requests by the `path` that each server has in its announcement.
-        "--web-routes".into(),
-        format!("--seed={node}"),
-        format!("--listen-http=127.0.0.1:{port}"),
-        format!("--listen-stats=127.0.0.1:{}", port + 1),
-        format!("--listen-client=127.0.0.1:{}", port + 2),
+        "--web-routes",
+        "--seed",
+        node,
         // Like HAProxy here, it must not give up on a server because the machine is busy.
-        "--check-timeout=60s".into(),
-        "--connect-timeout=60s".into(),
+        "--check-timeout=60s",
+        "--connect-timeout=60s",
     ];
-    Process::start("balancer", dir, args)
+    start_balancer("balancer", dir, ports, flags)
 }
 
 async fn wait_until_listening(port: u16) {
@@ -214,7 +218,7 @@ async fn wait_until_listening(port: u16) {
 /// Waits until the balancer with this port for stats considers all servers healthy.
 async fn wait_until_healthy(stats_port: u16, server_ports: &[u16]) {
     eventually("healthy servers", || async {
-        let response = reqwest::get(format!("http://127.0.0.1:{stats_port}/metrics")).await;
+        let response = get(format!("http://127.0.0.1:{stats_port}/metrics")).await;
         let metrics = response
             .map_err(|error| error.to_string())?
             .text()

@@ -14,7 +14,7 @@ use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::{
     DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
 };
-use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, grpc_frame};
+use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, grpc_frame, http_client};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{NO_METADATA, RANGE, assert_served, put_of_size};
@@ -86,7 +86,7 @@ impl TestNode {
 
     /// The sum of the metrics whose lines contain this text.
     async fn sum_metrics(&self, text: &str) -> f64 {
-        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let http = http_client();
         let page = http.get(format!("http://{}/metrics", self.address)).send();
         let page = page.await.unwrap().text().await.unwrap();
         let lines = page

@@ -1,9 +1,12 @@
 //! A balancer whose seeds include a copy of its cluster, with the same cluster ID and member ID.
 
-use quorate_harness::{Cluster, Launcher, Process, eventually, reserve_ports};
+use quorate_harness::{
+    BalancerPorts, Cluster, DEADLINE, Launcher, Process, eventually, http_client_with_timeout,
+    reserve_ports, start_balancer,
+};
 use serde_json::Value;
 
-use super::status::{enable_auth, http_client, run_client};
+use super::status::{enable_auth, run_client};
 
 struct Balancer {
     process: Process,
@@ -16,15 +19,14 @@ impl Balancer {
     /// authentication from the information that they give to anonymous clients.
     fn start(cluster: &Cluster, seeds: &str) -> Balancer {
         let port = reserve_ports(2);
-        let arguments = [
-            "balancer".to_owned(),
-            format!("--listen-client=127.0.0.1:{port}"),
-            format!("--listen-stats=127.0.0.1:{}", port + 1),
-            format!("--seed={seeds}"),
-            "--check-interval=50ms".to_owned(),
-            "--check-timeout=60s".to_owned(),
+        let ports = BalancerPorts::without_http(port);
+        let flags = [
+            "--seed",
+            seeds,
+            "--check-interval=50ms",
+            "--check-timeout=60s",
         ];
-        let process = Process::start("balancer", cluster.dir(), arguments);
+        let process = start_balancer("balancer", cluster.dir(), ports, flags);
         Balancer { process, port }
     }
 
@@ -39,7 +41,7 @@ impl Balancer {
     async fn wait_for_state(&self, cluster: &Cluster, state: &str) -> Value {
         let url = format!("http://127.0.0.1:{}/stats.json", self.port + 1);
         eventually(state, || async {
-            let response = http_client()
+            let response = http_client_with_timeout(DEADLINE)
                 .get(&url)
                 .send()
                 .await

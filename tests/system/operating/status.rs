@@ -3,14 +3,16 @@
 use std::process::Command;
 
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually,
-    quorate, reserve_ports,
+    BalancerPorts, Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command,
+    eventually, http_client_with_timeout, quorate, reserve_ports, start_balancer,
 };
 use serde_json::{Value, json};
 
+const DIAL_TIMEOUT: &str = "--dial-timeout=60s";
+
 pub(super) async fn run_client(endpoints: &str, line: &str) -> Finished {
     let mut command = client_command(endpoints, line);
-    command.arg("--dial-timeout=60s");
+    command.arg(DIAL_TIMEOUT);
     command.run_async().await
 }
 
@@ -27,27 +29,13 @@ async fn wait_for_output(endpoints: &str, line: &str, text: &str) {
 }
 
 pub(super) async fn enable_auth(cluster: &Cluster) {
-    for line in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
-        run_client(&cluster.urls()[0], line).await.assert_success();
-    }
-}
-
-pub(super) fn http_client() -> reqwest::Client {
-    reqwest::Client::builder()
-        .no_proxy()
-        .timeout(DEADLINE)
-        .build()
-        .unwrap()
+    quorate_harness::enable_auth(&cluster.urls()[0], &[DIAL_TIMEOUT]).await;
 }
 
 /// Logs in as the web console does. The scope `diagnosis` needs no leader, and its token can only
 /// read the cluster's status.
 async fn diagnosis_token(url: &str) -> String {
-    let request = http_client()
+    let request = http_client_with_timeout(DEADLINE)
         .post(format!("{url}/v3/auth/authenticate"))
         .header("grpc-metadata-quorate-scope", "diagnosis")
         .body(json!({"name": "root", "password": "secret"}).to_string());
@@ -58,9 +46,12 @@ async fn diagnosis_token(url: &str) -> String {
 
 /// Checks that a token can read the status, except for the busiest key prefixes, and nothing else.
 async fn assert_only_shows_status(url: &str, token: &str) {
-    let get = |path: &str| http_client().get(format!("{url}{path}"));
-    let post =
-        |path: &str, body: &'static str| http_client().post(format!("{url}{path}")).body(body);
+    let get = |path: &str| http_client_with_timeout(DEADLINE).get(format!("{url}{path}"));
+    let post = |path: &str, body: &'static str| {
+        http_client_with_timeout(DEADLINE)
+            .post(format!("{url}{path}"))
+            .body(body)
+    };
 
     let report = get("/v1/cluster")
         .header("authorization", token)
@@ -207,15 +198,9 @@ async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() 
     let (first, second) = tokio::join!(start(), start());
     tokio::join!(enable_auth(&first), enable_auth(&second));
 
-    let port = reserve_ports(3);
-    let arguments = [
-        "balancer".to_owned(),
-        format!("--listen-client=127.0.0.1:{port}"),
-        format!("--listen-http=127.0.0.1:{}", port + 1),
-        format!("--listen-stats=127.0.0.1:{}", port + 2),
-        format!("--seed={},{}", first.addresses(), second.addresses()),
-    ];
-    let balancer = Process::start("balancer", first.dir(), arguments);
+    let ports = BalancerPorts::starting_at(reserve_ports(3));
+    let seeds = format!("--seed={},{}", first.addresses(), second.addresses());
+    let balancer = start_balancer("balancer", first.dir(), ports, [seeds]);
     balancer
         .wait_until_logged("belongs to another cluster: sending it no requests")
         .await;

@@ -1,7 +1,7 @@
 //! A restored cluster signs its authentication tokens with a new key, which cannot be derived from
 //! the backup.
 
-use quorate_harness::{Process, eventually};
+use quorate_harness::{Process, eventually, http_client};
 use serde_json::{Value, json};
 
 use super::{ENABLE_AUTH, Fixture, LOGIN_FLAG, NO_FLAGS};
@@ -28,8 +28,7 @@ impl Fixture {
     }
 
     async fn log_in(&self) -> String {
-        let login =
-            reqwest::Client::new().post(format!("{}/v3/auth/authenticate", self.client_url));
+        let login = http_client().post(format!("{}/v3/auth/authenticate", self.client_url));
         let response = login
             .json(&json!({"name": "root", "password": "secret"}))
             .send()
@@ -40,7 +39,7 @@ impl Fixture {
 
     /// The HTTP status of a read with `token`: 200 if it is accepted, and 401 if not.
     async fn status_of_read_with(&self, token: &str) -> u16 {
-        let read = reqwest::Client::new().post(format!("{}/v3/kv/range", self.client_url));
+        let read = http_client().post(format!("{}/v3/kv/range", self.client_url));
         let read = read
             .header("authorization", token)
             .json(&json!({"key": "YQ=="}));

@@ -2,7 +2,9 @@
 
 use futures::future::join_all;
 use kv_client::Client;
-use quorate_harness::{Execute, Launcher, client_command, eventually, put, put_request};
+use quorate_harness::{
+    Execute, Launcher, client_command, eventually, http_client, put, put_request,
+};
 
 const TOO_MANY_LEASES: &str = "quorate: too many leases without keys: reuse or revoke yours, or run `quorate lease prune` as root";
 
@@ -18,7 +20,7 @@ async fn lease_count(client: &Client) -> usize {
 async fn concurrent_refreshes_leave_one_lease() {
     let cluster = Launcher::new(1).start().await;
     let client = &cluster.client();
-    let http = &reqwest::Client::new();
+    let http = &http_client();
     let url = &format!("{}/v1/kv/alive?ttl=1h", cluster.urls()[0]);
 
     // Each write with a TTL grants a new lease for the key. The replaced ones must be revoked.
@@ -89,7 +91,7 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     run("lease grant 3600").assert_failure(1, TOO_MANY_LEASES);
     // A refresh only replaces a lease, whereas a new key with a TTL adds one.
     for (key, status) in [("held", 200), ("new", 429)] {
-        let request = reqwest::Client::new().put(format!("{endpoint}/v1/kv/{key}?ttl=1h"));
+        let request = http_client().put(format!("{endpoint}/v1/kv/{key}?ttl=1h"));
         assert_eq!(request.body("1").send().await.unwrap().status(), status);
     }
     put(&client, "a", "1").await.unwrap();

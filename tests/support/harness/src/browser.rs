@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::{http_client, http_client_builder};
+
 /// Timeout for loading a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -37,9 +39,8 @@ struct Form {
 impl Browser {
     /// A browser for `http://host:port`.
     pub fn new(site: String) -> Browser {
-        let http = reqwest::Client::builder()
+        let http = http_client_builder()
             .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
             .timeout(PAGE_TIMEOUT)
             .build()
             .unwrap();
@@ -169,7 +170,7 @@ impl Browser {
         let mut listener = Listener {
             browser: Browser::new(self.site.clone()),
             // Without a timeout, because the response never ends.
-            http: reqwest::Client::builder().no_proxy().build().unwrap(),
+            http: http_client(),
             last_event_id: self.front_page_revision().await.unwrap(),
             stream: None,
         };

@@ -33,6 +33,25 @@ pub fn client_command(endpoints: &str, line: &str) -> Command {
     command
 }
 
+/// Runs a [`client_command`], and returns its standard output. Panics if the command fails.
+#[track_caller]
+pub fn run_client(endpoints: &str, line: &str) -> String {
+    client_command(endpoints, line).run().assert_success()
+}
+
+/// Adds the user `root` with the password `secret`, and enables authentication. Each
+/// [`client_command`] for this also gets `flags`.
+pub async fn enable_auth(endpoints: &str, flags: &[&str]) {
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        let mut command = client_command(endpoints, line);
+        command.args(flags).run_async().await.assert_success();
+    }
+}
+
 /// The directory of the binary under test, for the `PATH` of a script.
 pub fn quorate_dir() -> &'static Path {
     Path::new(quorate_path()).parent().unwrap()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_process::child::{Program, Restartable, Running, Signal};
 
-use super::{eventually, quorate_path};
+use super::{eventually, http_client_with_timeout, quorate_path};
 
 /// Number of bytes at the end of a log that are printed if a test fails.
 const TAIL_BYTES: usize = 4096;
@@ -138,10 +138,7 @@ impl Process {
     /// Waits until a URL of this process responds with success. Panics if the process ends
     /// meanwhile.
     pub async fn wait_until_url_succeeds(&mut self, url: &str) {
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(Duration::from_secs(2));
-        let http = http.build().unwrap();
+        let http = http_client_with_timeout(Duration::from_secs(2));
 
         eventually(&format!("{} at {url}", self.name), || {
             self.assert_no_unexpected_exit();

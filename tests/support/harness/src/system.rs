@@ -4,7 +4,10 @@ use std::path::Path;
 
 use kv_client::Client;
 
-use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, reserve_ports};
+use super::{
+    BalancerPorts, Browser, Cluster, DEADLINE, Launcher, Process, eventually, reserve_ports,
+    start_balancer,
+};
 
 /// A running system. Dropping it ends all processes.
 pub struct System {
@@ -56,21 +59,21 @@ fn command_arguments(subcommand: &str, flags: &[(&str, String)]) -> Vec<String> 
         .collect()
 }
 
-fn start_balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
-    let address = |port: u16| format!("127.0.0.1:{port}");
-    let mut args = command_arguments(
+fn start_system_balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
+    let seeds = cluster.addresses();
+    // The balancer finds the web apps by their announcements under this name.
+    let backends = ["--seed", &seeds, "--web-service", "webapp"];
+    let ports = BalancerPorts {
+        client: ports.kv(),
+        http: Some(ports.http()),
+        stats: ports.stats(),
+    };
+    start_balancer(
         "balancer",
-        &[
-            ("--listen-client", address(ports.kv())),
-            ("--listen-http", address(ports.http())),
-            ("--listen-stats", address(ports.stats())),
-            ("--seed", cluster.addresses()),
-            // The balancer finds the web apps by their announcements under this name.
-            ("--web-service", "webapp".to_owned()),
-        ],
-    );
-    args.extend(flags.iter().map(ToString::to_string));
-    Process::start("balancer", cluster.dir(), args)
+        cluster.dir(),
+        ports,
+        [&backends, flags].concat(),
+    )
 }
 
 fn start_web_app(ports: Ports, index: u16, dir: &Path, flags: &[&str]) -> Process {
@@ -117,7 +120,7 @@ impl System {
             first: reserve_ports(Ports::COUNT),
         };
         let mut system = System {
-            balancer: start_balancer(ports, &cluster, balancer_flags),
+            balancer: start_system_balancer(ports, &cluster, balancer_flags),
             web: (0..2)
                 .map(|index| start_web_app(ports, index, cluster.dir(), web_flags))
                 .collect(),

@@ -10,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, header, request::Parts};
-use quorate_harness::{eventually, quorate_path, reserve_ports};
+use quorate_harness::{eventually, http_client_without_redirects, quorate_path, reserve_ports};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,12 +71,9 @@ async fn serve(command_log: PathBuf, balancer: String, bugs: &'static [SiteBug])
         balancer
     };
 
-    let http = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none());
     let proxy = Proxy {
         bugs,
-        http: http.build().unwrap(),
+        http: http_client_without_redirects(),
         upstream,
     };
     let router = axum::Router::new()

@@ -1,7 +1,7 @@
 //! Revisions and IDs can be copied between the console, the command line and the JSON API, although
 //! each of them prints numbers differently.
 
-use quorate_harness::put;
+use quorate_harness::{http_client, put};
 
 use super::TestNode;
 
@@ -126,7 +126,7 @@ async fn a_short_id_stays_hexadecimal() {
 #[tokio::test]
 async fn ids_of_the_command_line_can_be_sent_over_http() {
     let node = TestNode::start("n1", &[]).await;
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     for (id, text) in [
         (0x4d2, "00000000000004d2"),
         (-5, "fffffffffffffffb"),
