@@ -48,6 +48,17 @@ impl App {
     }
 }
 
+impl Visit {
+    /// Responds with a problem: as JSON below `/api`, otherwise as a page.
+    pub(crate) fn problem_response(&self, uri: &Uri, problem: &Problem) -> Response {
+        if uri.path() == "/api" || uri.path().starts_with("/api/") {
+            api::problem_response(&self.app, problem)
+        } else {
+            pages::problem_response(self, problem)
+        }
+    }
+}
+
 async fn no_such_page(visit: Visit, uri: Uri) -> Response {
     visit.problem_response(&uri, &Problem::NoSuchPage)
 }

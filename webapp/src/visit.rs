@@ -7,12 +7,9 @@
 //! host.
 
 use crate::app::App;
-use crate::problem::Problem;
-use crate::{api, pages};
 use axum::extract::FromRequestParts;
-use axum::response::Response;
+use http::HeaderMap;
 use http::request::Parts;
-use http::{HeaderMap, Uri};
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -42,15 +39,6 @@ impl Visit {
     /// The visitor's address for one of the app's paths.
     pub(crate) fn link(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
-    }
-
-    /// Responds with a problem: as JSON below `/api`, otherwise as a page.
-    pub(crate) fn problem_response(&self, uri: &Uri, problem: &Problem) -> Response {
-        if uri.path() == "/api" || uri.path().starts_with("/api/") {
-            api::problem_response(&self.app, problem)
-        } else {
-            pages::problem_response(self, problem)
-        }
     }
 }
 
