@@ -1,8 +1,7 @@
 //! `quorate announce` and `quorate services`: the `loadbalancer` crate implements them, and this
 //! module gives them the same flags, tables and error messages as the client's commands.
 //!
-//! An *announcement* is a leased key that tells balancers the address of one instance of a service.
-//! A service can also *reserve* URL paths, which then belong to it even while it has no instance.
+//! A service can *reserve* URL paths, which then belong to it even while it has no instance.
 
 use std::process::ExitCode;
 

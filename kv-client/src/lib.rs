@@ -42,7 +42,6 @@ pub use tonic::Code;
 
 // An `Announcement` tells the balancers about an `Instance` of a service.
 pub use announce::{Announcement, Instance};
-// The autopilot is the leader's task that promotes learners and replaces failed members.
 pub use autopilot::{Autopilot, AutopilotDecision, AutopilotMember};
 // `Circuit` is the state of a circuit `Breaker`.
 pub use breaker::{Breaker, BreakerRules, Circuit};
@@ -66,7 +65,6 @@ pub use login::{LoginArgs, LoginError};
 pub use mirror::{Mirror, Mirrored};
 // How long an endpoint that has failed is tried only after the others.
 pub use pool::PENALTY;
-// A `Rewrite` is an undo, a revert or an import, which changes many keys in one revision.
 pub use rewrite::{Export, Rewrite};
 pub use watch::{Watch, WatchItem};
 

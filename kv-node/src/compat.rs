@@ -47,7 +47,7 @@ pub struct Config {
     pub bootstrap: Bootstrap,
     /// Failure domain of this node, such as its rack; empty if unknown.
     pub zone: String,
-    /// Limits for autopilot, which promotes learners and replaces failed members.
+    /// Limits for autopilot.
     pub autopilot: Policy,
     /// Whether this node leaves its cluster permanently when it is stopped.
     pub leave_on_terminate: bool,

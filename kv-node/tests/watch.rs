@@ -4,8 +4,7 @@
 //!
 //! The `Hub` distributes the store's writes to watches. A `Feed` has the watches of one stream, and
 //! an `Interest` is a watched key range. A watch whose inbox overflows falls behind, and catches up
-//! later. A sweep removes compacted records. `planted` checks that the property test detects
-//! deliberate bugs.
+//! later. `planted` checks that the property test detects deliberate bugs.
 
 mod planted;
 mod property;

@@ -96,7 +96,6 @@ impl TestCluster {
             expected.insert((member.name.clone(), format!("{:x}", header.member_id)));
         }
 
-        // Autopilot is the leader's task that promotes learners and replaces failed members.
         let report = self
             .client
             .autopilot()

@@ -1,7 +1,4 @@
 //! The console's page Services, in a real browser.
-//!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves.
 
 use kv_client::Client;
 use kv_proto::authpb::{Permission, permission::Type};

@@ -433,8 +433,8 @@ fn a_nearly_full_prefix_quota_raises_one_alert() {
     run_rule_tests(PREFIX_QUOTA_TESTS);
 }
 
-/// A finding is a problem that a node or balancer has diagnosed. Two members report the certificate
-/// of n3, which raises one alert. `member-down` has its own alert, and `link-slow` does not last.
+/// Two members report the certificate of n3, which raises one alert. `member-down` has its own
+/// alert, and `link-slow` does not last.
 const FINDING_TESTS: &str = r#"
 rule_files: [rules.yml]
 tests:

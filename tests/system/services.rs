@@ -1,7 +1,4 @@
 //! Service announcements, and how the balancer reports them.
-//!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

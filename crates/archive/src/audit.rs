@@ -1,10 +1,7 @@
 //! Checks that the newest point of a timeline can be restored, and decides when a full backup is
 //! due.
 //!
-//! This check is called an *audit*. A *timeline* is the part of an archive that one cluster wrote:
-//! full backups, and numbered *segments* of changes, which the leader's *shipper* uploads. Its
-//! `Head` is the newest segment. A *span* is a run of segments in which no change is missing. A
-//! restore replays the segments after the number `backup.after`.
+//! This check is called an *audit*. A restore replays the segments after the number `backup.after`.
 
 use std::time::Duration;
 

@@ -1,10 +1,5 @@
 //! The full backups of a timeline.
 //!
-//! A timeline is the part of an archive that one cluster wrote. Besides full backups, it has
-//! numbered segments with the changes; the newest is its `Head`. A span is a run of segments
-//! without a gap. A lineage identifies one continuous sequence of revisions; a restore or a forced
-//! promotion begins a new one.
-//!
 //! A `BackupInfo` is stored with a hash, which `encode_with_hash` appends and `decode_and_verify`
 //! verifies.
 

@@ -1,8 +1,7 @@
 //! Checks the readers of segments, for a fuzz target and a property test. Encryption is left out:
 //! the library age parses that.
 //!
-//! A *segment* is a batch of a cluster's changes, with a header and a hash. An *object* is a file
-//! of the archive with consecutive segments, and a *timeline* is the log of one cluster.
+//! An *object* is a file of the archive with consecutive segments.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! The head of a timeline: its newest segment.
-//!
-//! A timeline is the part of an archive that one cluster wrote. It stores the cluster's changes in
-//! a sequence of objects, the segments.
 
 use crate::Header;
 

@@ -1,5 +1,9 @@
 //! Continuous backup to an object store: upload, merging, retention and restore.
 //!
+//! An *archive* holds full backups and the changes between them. A *timeline* is the part that one
+//! cluster wrote, and a *segment* is one numbered upload of its changes. The *head* of a timeline
+//! is its newest segment, and a *span* is a run of segments in which no change is missing.
+//!
 //! ```text
 //! URL/0001/                           a timeline: one cluster's part of one history
 //!     log/000000000042-000000000042   segment 42: the changes of about a second
@@ -89,7 +93,6 @@ pub use segment::{Header, Segment};
 pub use shipper::{Cluster, Shipped, Shipper};
 pub use spool::scratch_file;
 pub use successor::Successor;
-// A `Span` is a part of a timeline in which every revision can be restored.
 pub use timeline::{Span, Timeline};
 
 /// For the other crates of Quorate. It changes without notice.

@@ -1,8 +1,6 @@
 //! The objects that hold the segments of a timeline, and how they are read in order.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote. A *segment* is a numbered batch
-//! of its changes, with the hash of the previous one. Small objects are later merged into larger
-//! ones.
+//! Small objects are later merged into larger ones.
 
 use std::cmp::Reverse;
 

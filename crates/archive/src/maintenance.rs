@@ -1,9 +1,6 @@
 //! Keeps an archive small: merges segments, and deletes what no point within the retention needs.
 //!
-//! A timeline is the part of an archive that one cluster wrote. It has full backups, each with a
-//! description in a separate object, and numbered segments with the changes between them. Its
-//! `Head` is the newest segment. A lineage identifies one continuous sequence of revisions, which
-//! can span timelines.
+//! Each full backup has a description in a separate object.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The history from which a data directory was restored.
 //!
-//! A `Lineage` identifies one continuous sequence of revisions. Each restore starts a new one.
+//! Each restore starts a new `Lineage`.
 
 use std::{fs, io, path::Path};
 

@@ -4,10 +4,6 @@
 //! If production keeps running beside such a copy, their timelines conflict, see
 //! `timeline_selection`. If production is down, the test looks like a real restore. So a restored
 //! cluster counts as the successor only if it has taken over a peer URL of its predecessor.
-//!
-//! A timeline is the part of an archive that one cluster wrote. Its `head` is the header of its
-//! newest segment. A lineage is one continuous sequence of revisions, with a random ID. A restore
-//! or a forced promotion starts a new one.
 
 use crate::{Point, Timeline};
 

@@ -1,9 +1,6 @@
 //! Point-in-time restore: reads a full backup, and replays the archived changes up to the target.
 //!
-//! A timeline is the part of an archive that one cluster wrote: full backups, and numbered segments
-//! of changes. A span is a run of segments without a gap, and a gap consists of revisions that were
-//! compacted before they were archived. A lineage is one continuous sequence of revisions,
-//! identified by a random ID. A restore or a forced promotion starts a new one. A `Spool` is a list
+//! A gap consists of revisions that were compacted before they were archived. A `Spool` is a list
 //! in a temporary file.
 
 mod timeline_gap;

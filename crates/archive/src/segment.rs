@@ -7,9 +7,6 @@
 //! ```
 //!
 //! Archives keep this encoding and that of `kv_core::Changes`, so neither may change.
-//!
-//! A timeline is the series of segments that one cluster wrote. A lineage is a continuous sequence
-//! of revisions. A standby is a cluster that replicates another one, the primary.
 
 use bytes::{Buf, BufMut, Bytes};
 use kv_backup::internals::LogEnd;

@@ -1,10 +1,7 @@
 //! Uploads the changes of a cluster, one segment at a time.
 //!
-//! A timeline is the part of an archive that one cluster wrote. A span is a run of its segments
-//! without missing changes. A lineage is one continuous sequence of revisions; a restore or forced
-//! promotion starts a new one. A forced promotion also skips to the next epoch, a range of
-//! revisions. An incarnation is a random number that tells clusters with the same ID apart. Only a
-//! standby has a `source`.
+//! An incarnation is a random number that tells clusters with the same ID apart. Only a standby has
+//! a `source`.
 
 use kv_backup::internals::LogTerms;
 use kv_core::{

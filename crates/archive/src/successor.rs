@@ -1,10 +1,8 @@
 //! Fencing through the archive: how a standby that only knows the archive tells the cluster behind
 //! it to stop accepting writes.
 //!
-//! A timeline is the part of an archive that one cluster wrote. A cluster's `Source` names the
-//! cluster that it follows or that has fenced it; a primary has none. A former primary has
-//! *diverged* if it was replaced by force, and so may have writes that its successor lacks. A
-//! `PrimaryTerm` is the period in which one cluster is the primary, not a Raft term.
+//! A cluster's `Source` names the cluster that it follows or that has fenced it; a primary has
+//! none. A `PrimaryTerm` is the period in which one cluster is the primary, not a Raft term.
 
 use kv_core::{Source, internals::PrimaryTerm};
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,8 @@
 //! Which timelines an archive has, and what can be restored from each.
 //!
-//! A timeline has full backups, and a log of numbered *segments*, which are batches of changes. The
-//! field `after` of a backup is the segment after which a restore begins to replay. The field
+//! The field `after` of a backup is the segment after which a restore begins to replay. The field
 //! `span` of a backup or a segment is the first segment from which no change is missing. `Reached`
-//! is a revision with its time. A *lineage* is one continuous sequence of revisions; a restore or a
-//! forced promotion starts a new one.
+//! is a revision with its time.
 
 use kv_core::internals::Lineage;
 

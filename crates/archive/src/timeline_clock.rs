@@ -1,7 +1,6 @@
 //! Interprets the timestamps of a timeline whose cluster's clock has stepped back.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote, and its `head` describes its
-//! newest changes. An *author* records who wrote a revision, and when.
+//! An *author* records who wrote a revision, and when.
 
 use std::time::SystemTime;
 

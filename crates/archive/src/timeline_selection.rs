@@ -5,10 +5,7 @@
 //! Detecting this needs no clock: a primary records in its own timeline the newest timeline that it
 //! has seen.
 //!
-//! A timeline is the part of an archive that one cluster wrote. Its `head` is the header of its
-//! newest segment of changes, whose `source` is `None` for a primary. A history, or lineage, is one
-//! continuous sequence of revisions with a random ID; a restore or a forced promotion of a standby
-//! forks a new one. An epoch is the range of revisions between two forced promotions.
+//! The `source` of a timeline's `head` is `None` for a primary.
 
 use std::collections::BTreeMap;
 

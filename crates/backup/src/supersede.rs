@@ -1,8 +1,8 @@
 //! Decides whether a backup makes an older one unnecessary.
 //!
 //! A backup's *origin* describes the history that it was taken from: the Raft terms of the log, and
-//! a *lineage* ID, which changes with each restore. `Evidence` says whether a comparison confirms
-//! or contradicts that two histories are the same.
+//! the lineage. `Evidence` says whether a comparison confirms or contradicts that two histories are
+//! the same.
 
 use std::fs::File;
 

@@ -4,8 +4,8 @@
 //! erases the writes that would show the difference. The random IDs that leaders draw for their
 //! terms still show it.
 //!
-//! The lineage is the ID of a cluster's sequence of revisions. `Evidence` says whether a comparison
-//! confirms or contradicts that two logs belong to the same sequence.
+//! `Evidence` says whether a comparison confirms or contradicts that two logs belong to the same
+//! lineage.
 
 use kv_core::internals::Evidence;
 use serde::{Deserialize, Serialize};

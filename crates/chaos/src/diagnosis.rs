@@ -1,9 +1,7 @@
 //! Records what `quorate status` says during a run, and compares it with the faults that were
 //! injected.
 //!
-//! A finding is one problem that the status reports. Its culprits are the members that the evidence
-//! points to; if several causes fit, it names suspects instead. A fault's diagnosis is the list of
-//! findings during it.
+//! A fault's diagnosis is the list of findings during it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

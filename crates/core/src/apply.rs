@@ -1,7 +1,6 @@
 //! Applies commands to the state.
 //!
-//! `Command::As` wraps a command with its caller. A *standby* is a cluster that replicates another
-//! one, and rejects the writes of clients.
+//! `Command::As` wraps a command with its caller.
 
 use crate::auth::ChangedAuthEntry;
 use crate::ended_leases::EndedLeases;

@@ -4,8 +4,8 @@
 //! recorded as [`MetadataStep`]s when they are applied. A reader of the stream applies those steps
 //! to its [`SharedMetadata`], and copies the records of keys unchanged.
 //!
-//! A standby is a cluster that replicates another one, its source, and `Copied` is one batch of
-//! data for it. A `LeaseTerm` is the TTL and expiry of a lease, and is unrelated to Raft's terms.
+//! `Copied` is one batch of data for a standby. A `LeaseTerm` is the TTL and expiry of a lease, and
+//! is unrelated to Raft's terms.
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,7 @@
 //! (serializable reads, headers). [`Command::validate`] checks whether a command is well formed,
 //! and [`crate::State::apply`] executes it.
 //!
-//! A standby is a cluster that replicates another one, its source. The cluster clock is the
-//! replicated time by which leases expire.
+//! The cluster clock is the replicated time by which leases expire.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -63,7 +63,7 @@ pub enum Error {
     /// Transactions are nested deeper than [`crate::NESTING_MAX`] allows.
     #[error("quorate: transactions are nested too deeply")]
     NestedTooDeep,
-    /// An error about a standby, a cluster that replicates another one.
+    /// An error about a standby.
     #[error(transparent)]
     Standby(#[from] StandbyError),
 }

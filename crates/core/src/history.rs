@@ -6,7 +6,7 @@
 //! The state of a key at a revision is its last write at or below that revision. If that is a
 //! deletion, or if there is none, the key did not exist.
 //!
-//! A compaction turns old writes into *garbage*, which a later *sweep* removes.
+//! A compaction turns old writes into *garbage*, which a later sweep removes.
 
 use thin_vec::ThinVec;
 

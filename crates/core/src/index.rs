@@ -1,6 +1,4 @@
 //! The ordered index from keys to their histories, with running totals.
-//!
-//! A *sweep* removes the writes that a compaction has made unreachable.
 
 use bytes::Bytes;
 

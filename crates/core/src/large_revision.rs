@@ -5,8 +5,7 @@
 //! the deleted keys by their positions in key order. That takes at most about a byte for each key
 //! of the store.
 //!
-//! A standby is a cluster that replicates another one, its source. It applies the source's records
-//! in batches of the type `Copied`.
+//! A standby applies its source's records in batches of the type `Copied`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

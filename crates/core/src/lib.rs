@@ -16,9 +16,6 @@
 //! the timestamps in commands, for watches (which follow the records), for checking passwords and
 //! tokens, and for the API.
 //!
-//! A sweep removes the records that a compaction has made obsolete. A standby is a cluster that
-//! replicates another one. A lineage is a continuous sequence of revisions.
-//!
 //! ```
 //! use kv_core::{Command, Effects, KeyValue, Put, Range, Record, Revision, State, Values};
 //! use std::collections::BTreeMap;
@@ -144,8 +141,7 @@ pub use restore::Restorer;
 pub use restore_error::RestoreError;
 // A saved slice of the key index, from which a `Restorer` rebuilds it.
 pub use saved_keys::{SavedKeys, SavedKeysError};
-// `Source` is the cluster that a standby replicates, and `Copied` a batch of its data. A forced
-// promotion of a standby advances the revision to the next multiple of `ERA_REVISIONS`.
+// `Copied` is a batch of data for a standby, and `ERA_REVISIONS` the length of an epoch.
 pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
 // The result of one step of a sweep.
@@ -159,7 +155,6 @@ pub mod internals {
     pub use crate::changes::{adjust_times, revision_times};
     // A `ClockStep` records that a clock has gone back.
     pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
-    // An implicit lease is granted for a single put with a TTL.
     pub use crate::ended_leases::EndedLeases;
     pub use crate::implicit_lease::{implicit_lease_id, is_implicit_lease};
     pub use crate::index_scan::{KeyWrites, ValueLocation};

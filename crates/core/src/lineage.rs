@@ -1,13 +1,10 @@
 //! The identity of a lineage, and its ancestry.
 //!
-//! A *lineage*, or *history*, is one sequence of revisions. A standby has that of its primary, and
-//! continues it after a planned promotion. A restore or a forced promotion begins a new one,
-//! because the old one may continue elsewhere. Cluster IDs cannot tell lineages apart: they follow
-//! from the flags, so a cluster that starts again with empty disks has the same one.
-//!
-//! The primary is the cluster that accepts writes, and a standby replicates it. A promotion makes
-//! the standby the primary: a planned one first stops the old primary's writes with a *fence*, and
-//! a forced one proceeds without the old primary.
+//! A *lineage*, or *history*, is one continuous sequence of revisions, identified by a random ID. A
+//! standby has that of its primary, and continues it after a planned promotion. A restore or a
+//! forced promotion begins a new one, because the old one may continue elsewhere. Cluster IDs
+//! cannot tell lineages apart: they follow from the flags, so a cluster that starts again with
+//! empty disks has the same one.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,7 @@
 //! The commands that a Raft log entry can carry.
 //!
-//! A *standby* is a cluster that replicates another one, its primary, by *copying* its revisions.
-//! The *author* of a revision is the user and address that wrote it. A *fence* stops a primary's
-//! writes, so that its standby can take over. `Command::by` wraps a command with its caller, and
-//! `Command::bare` unwraps it.
+//! The *author* of a revision is the user and address that wrote it. `Command::by` wraps a command
+//! with its caller, and `Command::bare` unwraps it.
 
 use std::borrow::Cow;
 

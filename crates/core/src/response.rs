@@ -67,7 +67,7 @@ pub enum Response {
         /// The leases that were ended.
         expired: Vec<i64>,
     },
-    /// The response to a change of a standby, a cluster that replicates another one.
+    /// The response to a change of a standby.
     Standby,
 }
 

@@ -1,8 +1,7 @@
 //! Restores the state from the contents of a store at startup.
 //!
-//! A record is a stored put or deletion, and its head is all but the value. A sweep deletes records
-//! after a compaction. Saved keys are a stored copy of the key index. `Source` is the cluster that
-//! this one replicates, if it is a standby.
+//! A record is a stored put or deletion, and its head is all but the value. Saved keys are a stored
+//! copy of the key index. `Source` is the cluster that this one replicates, if it is a standby.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! A cluster's role in standby replication. [`Source`] stores the role as sentinel values, which
 //! only this module decodes.
 //!
-//! A standby is a cluster that replicates another one, its source. A promotion makes it the
-//! primary, and `Source::cutover` stores the promotion in progress. `ERA_REVISIONS` is the length
-//! of an epoch, which the public API calls an era.
+//! `Source::cutover` stores the promotion in progress. `ERA_REVISIONS` is the length of an epoch,
+//! which the public API calls an era.
 
 use crate::{ERA_REVISIONS, Source, State};
 

@@ -19,7 +19,7 @@
 //! | number | its revision, less the revision at which the key was created |
 //! | number | the length of its value |
 //!
-//! A sweep removes the writes that a compaction has made obsolete. Until then, they are saved too.
+//! Compacted writes are saved too, until they are swept.
 
 use bytes::Bytes;
 

@@ -1,8 +1,14 @@
 //! Standbys: clusters that copy another one, until they are promoted and take over.
 //! [`crate::State`] applies these changes in `copy.rs`.
 //!
-//! A cutover is one attempt of a standby to take over. A fenced cluster is a former primary that
-//! has stopped accepting writes for its successor.
+//! The *primary* is the cluster that accepts writes. A *standby* rejects them, and replicates its
+//! *source*: the primary, or the primary's archive. A standby is *seeding* until it has copied a
+//! full backup.
+//!
+//! A *promotion* makes the standby the primary, and a *cutover* is one attempt at it. A planned
+//! promotion first *fences* the old primary, which stops accepting writes for its successor. A
+//! forced promotion proceeds without the old primary, and skips to the next *epoch*, a later range
+//! of revisions. The old primary has then *diverged*: it may have writes that its successor lacks.
 
 use std::collections::BTreeMap;
 

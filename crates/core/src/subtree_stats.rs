@@ -8,7 +8,7 @@
 //! not recorded. For a revision that it no longer remembers, its children are asked, and in the end
 //! the keys.
 //!
-//! *Garbage* is the writes that a compaction has made unreachable, and a *sweep* removes them.
+//! *Garbage* is the writes that a compaction has made unreachable.
 
 use std::ops::Add;
 

@@ -1,9 +1,8 @@
 //! Lists the records that a store must contain according to the key index. The repair of a damaged
 //! block checks replacement records against this list.
 //!
-//! A *record* is a stored put or deletion, and a *block* is a group of records on disk. After a
-//! compaction, a background *sweep* removes the compacted records. A `RecordHead` describes a
-//! record without its value.
+//! A *record* is a stored put or deletion, and a *block* is a group of records on disk. A
+//! `RecordHead` describes a record without its value.
 
 use bytes::Bytes;
 

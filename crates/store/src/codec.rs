@@ -5,8 +5,7 @@
 //! The CRC also covers the key, so a value under the wrong key is detected. `record`, `block` and
 //! `meta` define the payloads.
 //!
-//! The engine is the ordered key-value storage below the store. A record is a put or a deletion,
-//! and a sweep removes the records that a compaction has made unreachable.
+//! The engine is the ordered key-value storage below the store. A record is a put or a deletion.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::Revision;

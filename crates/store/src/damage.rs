@@ -2,8 +2,7 @@
 //!
 //! The list is not persisted: after a restart, reads and the scrub find the damage again.
 //!
-//! The scrub is a background scan that verifies checksums. A block is an engine value with the
-//! records of a range of revisions.
+//! A block is an engine value with the records of a range of revisions.
 
 use std::collections::BTreeMap;
 

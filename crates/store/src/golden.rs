@@ -2,9 +2,8 @@
 //! the engine's keys and values after [`write_golden_history`]: blocks with and without a
 //! compression dictionary, a saved key index, and the writes and sweeps that followed the save.
 //!
-//! The engine is the ordered key-value storage below the store. Sweeping removes compacted records
-//! from it. With `Drive::Caller`, the store has no writer thread, and `Store::drive` writes the
-//! applied entries to the engine.
+//! The engine is the ordered key-value storage below the store. With `Drive::Caller`, the store has
+//! no writer thread, and `Store::drive` writes the applied entries to the engine.
 
 use std::{collections::BTreeSet, ops::Bound};
 

@@ -1,7 +1,7 @@
 //! A hash of the history since the last compaction, which is the same on every node.
 //!
-//! Records are stored in blocks, and a sweep deletes the compacted ones later. The live generation
-//! is the copy of the data that the store currently uses. Pinning it prevents sweeps.
+//! Records are stored in blocks. The live generation is the copy of the data that the store
+//! currently uses. Pinning it prevents sweeps.
 
 use std::{
     ops::{Bound, RangeInclusive},

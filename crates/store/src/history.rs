@@ -1,8 +1,7 @@
 //! Reads past writes in their original order, for watches that fell behind.
 //!
 //! They come from the `LiveGeneration`, the copy of the store's data that is in use. Its engine
-//! holds records in blocks, and its queue holds those that are applied but not yet written. A sweep
-//! removes compacted records from the engine.
+//! holds records in blocks, and its queue holds those that are applied but not yet written.
 
 use std::ops::{Bound, Range};
 

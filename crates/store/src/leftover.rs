@@ -6,9 +6,8 @@
 //! records, and no snapshot is sent. A marker has an empty value, so the engine keeps it in both
 //! sled and the manifest.
 //!
-//! A *sweep* removes compacted records, a *block* is an engine value with several records, and the
-//! *tally* is a running total against which the stored records are checked. `codec::seal` adds a
-//! checksum to a value.
+//! A *block* is an engine value with several records, and the *tally* is a running total against
+//! which the stored records are checked. `codec::seal` adds a checksum to a value.
 
 use std::{collections::BTreeSet, ops::Bound};
 

@@ -18,8 +18,8 @@
 //! The store saves its key index from time to time, so that a start does not have to read the
 //! values. sled's index and the dictionaries each have a second copy.
 //!
-//! A tally is a running total against which stored data are checked. A sweep removes compacted
-//! records, a scrub verifies checksums, and dictionaries are for compression.
+//! A tally is a running total against which stored data are checked. Dictionaries are for
+//! compression.
 
 #[macro_use]
 mod planted;

@@ -6,8 +6,8 @@
 //! I/O, except when a command needs a value that was not prefetched (see `prefetch`).
 //!
 //! The engine is the ordered key-value storage beneath the store. It holds the records in *blocks*,
-//! which are compressed with `dictionaries`. A *sweep* removes compacted records from their blocks,
-//! and *erasure* removes their remaining traces from the files.
+//! which are compressed with `dictionaries`. *Erasure* removes the remaining traces of swept
+//! records from the files.
 
 use std::{
     sync::{

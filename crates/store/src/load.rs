@@ -13,7 +13,7 @@
 //! A tally is a count and a checksum of a set of items. The tallies are in the `MetaRecord`, with
 //! the applied index; *metadata* is something else, such as leases and users. A block is a run of
 //! records that the engine stores as one value, and the saved index is a stored copy of the
-//! in-memory key index. A sweep deletes the records that a compaction has made obsolete.
+//! in-memory key index.
 
 use std::{
     collections::BTreeSet,

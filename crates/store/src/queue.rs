@@ -11,7 +11,7 @@
 //!
 //! The engine is the key-value storage on disk. Its meta record holds the last applied log entry
 //! (`AppliedPoint`) and the revisions. The saved index is a copy of the key index that shortens a
-//! start. A sweep removes compacted records. An `Authorship` says who wrote a revision, and when.
+//! start. An `Authorship` says who wrote a revision, and when.
 
 use std::{
     collections::VecDeque,

@@ -4,8 +4,8 @@
 //! compacted revision move, because a scan of the history could miss a record that moves to a block
 //! which it has passed. Snapshots and hashes do read such records, so they pause all sweeps.
 //!
-//! A *sweep* deletes compacted records. A *block* stores consecutive records as one value, and a
-//! *draft* is its editable form. The *tallies* are totals that reveal missing records or blocks.
+//! A *block* stores consecutive records as one value, and a *draft* is its editable form. The
+//! *tallies* are totals that reveal missing records or blocks.
 
 use std::ops::Bound;
 

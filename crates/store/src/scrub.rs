@@ -10,8 +10,8 @@
 //! use.
 //!
 //! `codec::seal` adds a checksum, and `unseal` verifies it. `LiveGeneration` is the open store. A
-//! block is a value with several records, compressed with a dictionary. A sweep removes compacted
-//! records; a leftover is one that it could not remove from a damaged block.
+//! block is a value with several records, compressed with a dictionary. A leftover is a record that
+//! a sweep could not remove from a damaged block.
 
 use std::ops::Bound;
 

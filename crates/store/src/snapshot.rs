@@ -19,9 +19,8 @@
 //!            blake3 over header and all chunks before it
 //! ```
 //!
-//! A sweep deletes the records that a compaction has made obsolete. An author is the user and
-//! client address that made a revision. A generation is one complete copy of the store's data, and
-//! a `GenerationPin` keeps it open and prevents sweeps in it.
+//! An author is the user and client address that made a revision. A generation is one complete copy
+//! of the store's data, and a `GenerationPin` keeps it open and prevents sweeps in it.
 
 use std::{
     iter::Peekable,

@@ -1,9 +1,8 @@
 //! The store: open, apply, read, make durable.
 //!
 //! The key index and the metadata are in memory (`core.state`). Applied records pass through a
-//! queue to the *engine*, the ordered key-value storage beneath the store, from which a *sweep*
-//! later removes the compacted ones. A *generation* is one complete copy of the data. Installing a
-//! snapshot replaces the one in use, the *live* generation.
+//! queue to the *engine*, the ordered key-value storage beneath the store. A *generation* is one
+//! complete copy of the data. Installing a snapshot replaces the one in use, the *live* generation.
 
 use std::{
     io,

@@ -1,8 +1,7 @@
 //! The thread that writes queued items to the engine. No other thread writes there.
 //!
 //! The meta record holds tallies (counts and checksums of what is stored), by which a start
-//! verifies that nothing is missing. A sweep removes compacted records. `codec::seal` adds a
-//! version and a checksum to a value.
+//! verifies that nothing is missing. `codec::seal` adds a version and a checksum to a value.
 
 use std::{
     collections::BTreeMap,

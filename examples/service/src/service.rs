@@ -1,6 +1,4 @@
 //! Starts a service, announces it in the store, and shuts it down.
-//!
-//! An announcement is a leased key from which balancers learn the service's address.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

@@ -73,8 +73,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
     ];
 
-    // An empty cluster serves no clients while its archive (its continuous backup) has data, or
-    // cannot be read.
+    // An empty cluster serves no clients while its archive has data, or cannot be read.
     if message.contains("this cluster is empty") {
         return Some("the cluster waits because of its archive: see `status`");
     }

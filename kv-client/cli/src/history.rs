@@ -193,7 +193,6 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         } else {
             describe_counts(entry)
         };
-        // A rewrite is the undo, revert or import that made the revision.
         let rewrite_note = entry
             .rewrite
             .as_ref()

@@ -1,10 +1,7 @@
 //! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and
 //! reports the result.
 //!
-//! A standby is a cluster that replicates a *source*: the primary, or its archive. A former primary
-//! is *fenced* if it has stopped accepting writes in favor of its successor, and *diverged* if it
-//! was replaced by force. A *cutover* is a promotion in progress. `Plain` escapes control
-//! characters in text from servers.
+//! `Plain` escapes control characters in text from servers.
 
 use std::time::{Duration, Instant};
 

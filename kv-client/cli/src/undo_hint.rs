@@ -52,8 +52,7 @@ pub(crate) async fn print_undo_hint(
     errln!("to undo this: {}", hint_builder.command(&words));
 }
 
-/// The command that reverses all parts of a rewrite, of which `revision` is one. A rewrite is an
-/// undo, revert or import; a large one is written in parts, each with its own revision.
+/// The command that reverses all parts of a rewrite, of which `revision` is one.
 pub(crate) fn undo_all_parts_command(hint_builder: &HintCommandBuilder, revision: i64) -> String {
     hint_builder.command(&format!(
         "undo {revision} --all-parts{}",

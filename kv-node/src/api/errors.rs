@@ -4,8 +4,6 @@
 //! Clients compare etcd's texts, so these are identical byte for byte (see `rpctypes/error.go` of
 //! etcd 3.5). Texts that etcd does not have begin with `quorate:`. An error with an unknown outcome
 //! never looks like one that is safe to retry.
-//!
-//! A standby is a cluster that replicates another one until a cutover promotes it.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 use kv_core::{AuthError, StandbyError, internals::QuotaViolation};

@@ -3,8 +3,8 @@
 //! The index knows the revisions of every key, so a page of history visits the keys and reads only
 //! the values that it shows.
 //!
-//! A *rewrite* is an undo, revert or import. It identifies its revisions with a *mark*, which is
-//! stored with the address of the author. A `Problem` is an HTTP error response.
+//! A rewrite identifies its revisions with a *mark*, which is stored with the address of the
+//! author. A `Problem` is an HTTP error response.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 

@@ -1,8 +1,7 @@
 //! The flags of the archive, of a standby, and of encryption.
 //!
-//! The archive (backups and changes in an object store) and a standby (a cluster that replicates
-//! another) are both called *copies*. `Recipients` and `Identities` are age's public and private
-//! keys.
+//! The archive and a standby are both called *copies*. `Recipients` and `Identities` are age's
+//! public and private keys.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -197,7 +197,7 @@ fn accepts_unix_sockets() {
     assert_eq!(socket_only.client_urls, ["unix://localhost:2379"]);
 }
 
-/// Reaping is the removal of failed members by autopilot, the leader's membership task.
+/// Reaping is the removal of failed members by autopilot.
 #[test]
 fn reaping_is_on_by_default_only_with_join_and_zero_disables_it() {
     assert_eq!(

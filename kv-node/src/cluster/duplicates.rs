@@ -122,8 +122,8 @@ impl DuplicateCheck {
 
     /// Whether the node at `url` belongs to another cluster despite having the same IDs. A wiped
     /// machine from which a member has moved away derives those IDs again from its static member
-    /// list. Only the lineage, the random ID of a cluster's history of writes, tells them apart.
-    /// `false` if this node has no lineage yet, or the other one sends no summary of its log.
+    /// list. Only the lineage tells them apart. `false` if this node has no lineage yet, or the
+    /// other one sends no summary of its log.
     pub(crate) async fn has_other_lineage(&self, url: &str) -> bool {
         let Some(lineage) = self.history.lineage() else {
             return false;

@@ -1,8 +1,7 @@
 //! Measures this node's health at each tick, passes the result on to its serving state and to
 //! leader transfer, and drives autopilot.
 //!
-//! Autopilot is the leader's task that promotes learners and replaces failed members; it runs in
-//! `Membership`.
+//! Autopilot runs in `Membership`.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -438,7 +438,6 @@ fn membership_change_json_matches_golden_file() {
 #[test]
 fn cluster_configs_and_large_copies_match_golden_file() {
     let mut golden = GoldenFile::new("charter.txt", include_str!("golden/charter.txt"));
-    // A lineage is one continuous sequence of revisions, from which a restore forks a new one.
     // `Lineage::new` takes an ID and the revision at which the lineage begins.
     let parent = Lineage::new(3, 1);
     let fork_revision = 80;

@@ -1,9 +1,7 @@
 //! The versions of the protocol between nodes: which release speaks which, and what each has added.
 //!
-//! A *standby* is a cluster that replicates another one, its primary. A *copy* is a log entry with
-//! revisions of the primary, and their *authors* are the users and addresses that wrote them.
-//! *Fencing* stops the primary's writes, so that the standby can be promoted. `Amend` changes the
-//! cluster's replicated configuration.
+//! A *copy* is a standby's log entry with revisions of the primary, and their *authors* are the
+//! users and addresses that wrote them. `Amend` changes the cluster's replicated configuration.
 
 use kv_core::internals::LogCommand;
 

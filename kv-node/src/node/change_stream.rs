@@ -1,8 +1,7 @@
 //! Code shared by the archiver and standby replication: their options, the change stream, and
 //! support for tasks that run only on the leader.
 //!
-//! The archive (a continuous backup) and a standby cluster are together called copies. A seeding
-//! standby is still copying a full backup.
+//! The archive and a standby cluster are together called copies.
 
 use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
@@ -161,7 +160,6 @@ impl Node {
     #[doc(hidden)]
     pub fn archive_and_standby_report(&self) -> Copies {
         let mut copies = self.inner.archive_and_standby_status.lock().clone();
-        // The lineage identifies the sequence of revisions that a cluster shares with its standbys.
         copies.history = self
             .cluster_config()
             .history

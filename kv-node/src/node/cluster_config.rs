@@ -1,12 +1,9 @@
 //! Reads and amends the cluster's [`ClusterConfig`].
 //!
 //! The configuration is replicated, and holds the archive, encryption and standby settings, and the
-//! lineage (the field `history`). A lineage identifies one continuous sequence of revisions; a
-//! restore or a forced promotion begins a new one. A forced promotion also skips to a later
-//! `Epoch`, a range of revisions.
+//! lineage (the field `history`).
 //!
-//! A standby is a cluster that replicates another one, its `Source`. A fence stops the writes of a
-//! primary by giving it a source.
+//! A primary is fenced by giving it a `Source`.
 
 use std::time::Duration;
 

@@ -3,10 +3,6 @@
 //!
 //! May import `cluster` and the layers below it.
 //!
-//! The archive holds full backups and the changes between them. A standby is a cluster that
-//! replicates another one. A lineage identifies one continuous sequence of revisions; a restore or
-//! a forced promotion begins a new one.
-//!
 //! | module | contents |
 //! | --- | --- |
 //! | this one | [`Node`] |

@@ -2,7 +2,7 @@
 //! limits.
 //!
 //! These figures name keys and users, so they are separate from the measurements that go into bug
-//! reports. A finding is a problem that the cluster status reports.
+//! reports.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,9 +1,6 @@
 //! Combines the responses of all members. No I/O and no clock.
 //!
-//! The result is what `quorate status` shows. The *diagnosis* derives its problems, called
-//! *findings*, from the members' measurements (`evidence`). *Autopilot* is the leader's task that
-//! tracks the health of members and replaces failed ones. In a *fork*, members have committed
-//! different histories.
+//! The result is what `quorate status` shows.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 

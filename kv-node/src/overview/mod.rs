@@ -6,8 +6,7 @@
 //! and combines the responses. Otherwise, members only probe their links, and poll each other once
 //! a minute or when they notice a fault.
 //!
-//! The diagnosis derives findings (problems with their remedies) from the responses. The timeline
-//! is the list of recent events that operators see.
+//! The timeline is the list of recent events that operators see.
 //!
 //! | module | contents |
 //! | --- | --- |

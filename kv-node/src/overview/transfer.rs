@@ -44,7 +44,7 @@ impl Overview {
 /// over, and then nothing can be written for a while, so the member is checked first.
 pub(super) async fn transfer_local_leadership(node: &Node, member: u64) -> bool {
     let id = format!("{member:x}");
-    // The autopilot, the leader's task that manages the members, knows the health of each.
+    // The autopilot knows the health of each member.
     let report = node.membership().autopilot_report();
     let mut members = report.iter().flat_map(|report| &report.members);
 

@@ -1,6 +1,6 @@
 //! Metrics of what `quorate status` finds.
 //!
-//! A finding is a problem of the cluster, identified by a code such as `no-leader`.
+//! A finding is identified by a code such as `no-leader`.
 
 use metrics::{describe_gauge, gauge};
 

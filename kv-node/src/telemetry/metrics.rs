@@ -1,8 +1,5 @@
 //! Metrics that all nodes in this process share. Each node shows them on its `/metrics` page, where
 //! `crate::api` adds its own.
-//!
-//! Autopilot is the leader's task that promotes learners and replaces failed members. A scrub
-//! verifies the store's checksums, and findings are problems reported to operators.
 
 use std::{
     collections::BTreeMap,

@@ -18,8 +18,7 @@
 //! that are read from the node when the page is requested.
 //!
 //! `overview` builds the report about the whole cluster for `quorate status` and the web console.
-//! Its *diagnosis* derives problems, called findings, from the state of the members. The *timeline*
-//! lists recent events, such as elections.
+//! The *timeline* lists recent events, such as elections.
 
 pub(crate) mod archive_status;
 pub(crate) mod audit;

@@ -1,4 +1,4 @@
-//! Metrics of the scrub, which verifies the store in the background.
+//! Metrics of the scrub.
 
 use std::time::Duration;
 

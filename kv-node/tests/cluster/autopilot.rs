@@ -1,4 +1,4 @@
-//! Autopilot, the leader's task for automatic membership changes, replaces a dead member.
+//! Autopilot replaces a dead member.
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/autopilot.rs`.
 

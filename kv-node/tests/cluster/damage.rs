@@ -1,7 +1,6 @@
 //! Value files are damaged, while their nodes run or are stopped.
 //!
 //! The saved index is a copy of the key index that lets a store open without reading all values.
-//! The scrub is a background scan of checksums, and a sweep removes compacted values.
 
 use std::{
     fs::{self, File},

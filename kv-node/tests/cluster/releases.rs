@@ -1,7 +1,5 @@
 //! Members that speak different versions of the protocol, and `--compatible-with`, which limits a
 //! node to the formats and features of an older release.
-//!
-//! A standby is a cluster that replicates another one, its source.
 
 use kv_node::internals::{self, Formats};
 use kv_process::words::with_causes;

@@ -3,8 +3,6 @@
 //!
 //! `quorate` adds the client's flags, which keeps the command line's dependencies out of this
 //! crate.
-//!
-//! An *announcement* is a leased key with the address of one instance of a service.
 
 pub mod announce;
 mod probe;

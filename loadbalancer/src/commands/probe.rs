@@ -1,8 +1,6 @@
 //! Checks an announced instance once, in the same way as the balancer does.
 //!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves. A `Seed` is the parsed address: host, port, and whether it uses
-//! TLS.
+//! A `Seed` is the parsed address of an announcement: host, port, and whether it uses TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! `quorate services`: what is announced, and whether it is healthy.
 //!
-//! An announcement is a key with the paths of a service and the address (`seed`) of one instance. A
-//! reservation claims paths without an address. `services::ParsedAnnouncement` is either of them as
-//! parsed from the store, whereas `Instance` here is a row of the output.
+//! `services::ParsedAnnouncement` is an announcement or a reservation as parsed from the store,
+//! whereas `Instance` here is a row of the output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

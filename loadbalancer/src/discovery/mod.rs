@@ -11,8 +11,7 @@
 //! reported the member id from the list, so a wrong advertised address does no harm. Only nodes of
 //! one cluster get requests: see [`crate::cluster`].
 //!
-//! A `Seed` is a host and port to resolve, such as a value of `--seed`. An announcement is a leased
-//! key in the store with the address of one instance of a service.
+//! A `Seed` is a host and port to resolve, such as a value of `--seed`.
 
 mod names;
 pub(crate) mod tasks;

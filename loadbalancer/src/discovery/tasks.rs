@@ -1,8 +1,6 @@
 //! Starts the tasks that find, check and sample the backends of pools.
 //!
-//! Backends come from seeds, which are configured hosts, and from announcements. An announcement is
-//! a leased key in the store with the address of one instance of a service, and the URL paths that
-//! it serves.
+//! Backends come from seeds, which are configured hosts, and from announcements.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;

@@ -4,9 +4,6 @@
 //!
 //! The route needs no login, so it names no service and no address. An instance is identified by a
 //! hash of its key, which the page computes too.
-//!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};

@@ -1,9 +1,6 @@
 //! Holds the first requests after a start until their backends are known. The ports open before
 //! discovery and the first health checks have finished, so every restart would otherwise show error
 //! pages.
-//!
-//! Services register their addresses and paths in announcements, which are leased keys in the
-//! store.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

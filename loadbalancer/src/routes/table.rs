@@ -1,7 +1,6 @@
 //! The routing table. The longest matching path prefix wins.
 //!
-//! Routes come from *announcements*: leased keys in which the instances of a service publish their
-//! addresses and paths.
+//! Routes come from announcements.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -3,9 +3,8 @@
 //! A path that is no longer claimed is kept for [`UNCLAIMED_RETENTION`]. Until then, clients learn
 //! that the service is unavailable, instead of getting a page of a service with a shorter path.
 //!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves. The instance *claims* those paths. A *reservation* is a key that
-//! assigns a path, and those below it, to one service.
+//! An instance *claims* the paths in its announcement. A reservation assigns a path, and those
+//! below it, to one service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

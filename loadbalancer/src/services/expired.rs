@@ -4,8 +4,7 @@
 //! Watch events do not say why a key was deleted, but the store's history does. The history also
 //! works for a balancer that was not running at the time.
 //!
-//! An announcement is a key in the store whose JSON value tells balancers the address and paths of
-//! one instance of a service. It expires with its lease.
+//! An announcement expires with its lease.
 
 use std::collections::BTreeSet;
 

@@ -3,9 +3,6 @@
 //! An unknown field is no error, because programs add their own. But it may be a misspelled one, so
 //! it causes a warning. An invalid `name`, `health` or `protocol` also causes only a warning:
 //! programs can have fields of their own with these names, and must stay reachable.
-//!
-//! An announcement is a key in the store whose JSON value tells balancers the address and paths of
-//! one instance of a service.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

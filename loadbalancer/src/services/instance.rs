@@ -1,8 +1,4 @@
 //! Parses the announcement in a key below `services/`.
-//!
-//! An announcement is a key in the store whose JSON value tells balancers the address and paths of
-//! one instance of a service. A *reservation* is the key `services/NAME` itself, which has no
-//! address, and keeps other services from claiming its paths.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! The announcements that are in effect, and how each event of the store changes them.
 //!
-//! An *announcement* is a key that tells balancers the address of one instance of a service. That
-//! address, once parsed, is a `Seed`. A *reservation* is a key without an address, which only
-//! claims URL paths for the service. A `Rejection` keeps an invalid key or field listed in the
-//! balancer's statistics until it is dropped.
+//! An announced address, once parsed, is a `Seed`. A `Rejection` keeps an invalid key or field
+//! listed in the balancer's statistics until it is dropped.
 //!
 //! An announcement is *retained* if it stays in effect although the store has lost its key, in a
 //! restore or by expiry while the store accepts no writes.

@@ -1,6 +1,9 @@
-//! Follows the services that announce themselves in the store. Each key below `services/<name>/`
-//! contains one instance as JSON: `address` is its URL, and the optional `path` is where clients
-//! reach the service. The key `services/<name>` itself reserves paths for the service.
+//! Follows the services that announce themselves in the store.
+//!
+//! An *announcement* is a leased key below `services/<name>/` that describes one *instance* of the
+//! service as JSON: `address` is its URL, and the optional `path` is where clients reach the
+//! service. The key `services/<name>` itself is a *reservation*: it has no address, and keeps other
+//! services from claiming its paths.
 //!
 //! While the store does not respond, the last list remains in use. `reader` describes the other
 //! failures of the store.

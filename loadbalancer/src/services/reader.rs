@@ -9,8 +9,6 @@
 //! Announcements that a restore has lost, or that have expired and cannot be written again, are
 //! retained until the store has accepted writes for [`RETENTION_GRACE`]. Until then, health checks
 //! alone decide whether their instances get requests.
-//!
-//! An *announcement* is a leased key with the address of one instance of a service.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

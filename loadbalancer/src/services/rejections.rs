@@ -3,9 +3,6 @@
 //! The code that rejects a key or path (the *subject*) holds a [`Rejection`] guard for as long as
 //! the cause persists. The log gets one warning for each cause, regardless of the number of
 //! subjects.
-//!
-//! An announcement is a leased key in the store with the address of one instance of a service, and
-//! the URL paths that it serves.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;

@@ -4,8 +4,7 @@
 //! members nor which nodes belong to another cluster, and would stay with the first address of a
 //! name even if that node is cut off.
 //!
-//! An announcement is a leased key that tells balancers the address of one instance of a service. A
-//! seed is a configured host and port from which the balancer discovers nodes. A backend is
+//! A seed is a configured host and port from which the balancer discovers nodes. A backend is
 //! excluded if it is draining or belongs to another cluster.
 
 use std::sync::Arc;

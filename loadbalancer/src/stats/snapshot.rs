@@ -1,6 +1,4 @@
 //! The state of a balancer at one point in time.
-//!
-//! Services register their addresses and URL paths in leased keys, called announcements.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! Clients that act as operators: they concurrently import, undo and revert keys under a prefix
-//! that no other client uses. Each such request is a *rewrite*.
+//! that no other client uses.
 
 use std::{sync::Arc, time::Duration};
 

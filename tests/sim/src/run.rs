@@ -3,7 +3,7 @@
 //!
 //! In a plan, `weather` is the delay and packet loss of the network, `tenants` are clients with
 //! leases and locks, and `operators` are clients that import, undo and revert keys (rewrites). The
-//! `Verdict` collects violations. The standby is a second cluster that replicates the first.
+//! `Verdict` collects violations.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,6 +1,4 @@
 //! Checks that a standby ends with the data of its primary.
-//!
-//! A standby is a cluster that replicates another one, its primary.
 
 use std::time::Duration;
 

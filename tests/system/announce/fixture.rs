@@ -1,7 +1,5 @@
 //! The fixture of the `quorate announce` tests: a cluster, and helpers that start servers and
 //! balancers for it.
-//!
-//! An announcement is a leased key that tells balancers the address of one instance of a service.
 
 use std::path::{Path, PathBuf};
 

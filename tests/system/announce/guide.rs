@@ -1,7 +1,5 @@
 //! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and
 //! checks the output of `quorate services`.
-//!
-//! An announcement is a leased key that tells balancers the address of one instance of a service.
 
 use kv_process::child::Signal;
 use quorate_harness::reserve_ports;

@@ -1,6 +1,5 @@
 //! What happens if the store loses an announcement, is down, or refuses it.
 //!
-//! An announcement is a leased key that tells balancers the address of one instance of a service.
 //! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
 //! port that `$port` stands for. `python -m server` runs the HTTP server in `server.py`.
 

@@ -1,8 +1,8 @@
 //! A healthy service stays reachable through the balancer while the store fails.
 //!
-//! An announcement is a key that tells balancers the address of a service's instance. Balancers
-//! retain an expired or lost announcement if the failure of the store may be the cause. They return
-//! 503 for a path that has lost its instances, and 404 for one that has never had a route.
+//! Balancers retain an expired or lost announcement if the failure of the store may be the cause.
+//! They return 503 for a path that has lost its instances, and 404 for one that has never had a
+//! route.
 
 use std::path::Path;
 

@@ -1,7 +1,6 @@
 //! The lifecycle of `quorate announce` and its child. Signals go to the process group, as those
 //! from a terminal do.
 //!
-//! An announcement is a leased key that tells balancers the address of one instance of a service.
 //! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
 //! port that `$port` stands for. If a signal ends the child, `announce` exits with 128 plus its
 //! number: 130 for SIGINT, 137 for SIGKILL, and 143 for SIGTERM.

@@ -1,8 +1,8 @@
 //! A Flask app and a WebSocket chat, three instances of each, serve through the balancer while
 //! processes are killed.
 //!
-//! `quorate announce` runs a server, and registers it with the balancer under a leased key, its
-//! *announcement*. `announce_as` starts one, and returns its process and its port.
+//! `quorate announce` runs a server, and announces it to the balancer. `announce_as` starts one,
+//! and returns its process and its port.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

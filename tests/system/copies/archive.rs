@@ -1,7 +1,7 @@
 //! Continuous archiving: point-in-time restores, gaps, corruption and encryption.
 //!
-//! A site is a test cluster. A timeline is the part of an archive that one cluster wrote, and a gap
-//! is a range of revisions that were compacted before they were archived.
+//! A site is a test cluster. A gap is a range of revisions that were compacted before they were
+//! archived.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 

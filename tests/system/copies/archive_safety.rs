@@ -1,8 +1,7 @@
 //! The archive's protection against empty clusters, compactions and practice restores.
 //!
-//! A `Site` is one cluster with a client. A *timeline* is the part of an archive that one cluster
-//! wrote. A *practice restore* creates a second cluster from the archive, and must not *fence*
-//! production, that is, stop its writes.
+//! A `Site` is one cluster with a client. A *practice restore* creates a second cluster from the
+//! archive, and must not fence production.
 
 use std::fs;
 

@@ -2,9 +2,7 @@
 //! events.
 //!
 //! A `Site` is one cluster with a client, and `copies` is the status of its archive and standby. A
-//! timeline is the part of an archive that one cluster wrote. Its `successor` file is the fence,
-//! which says that another cluster has taken over. A lineage is one continuous sequence of
-//! revisions, with a random ID.
+//! timeline's `successor` file is the fence, which says that another cluster has taken over.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quorate_path};

@@ -1,7 +1,6 @@
 //! Archives and standbys, as operators use them, with a real S3 server.
 //!
-//! Both are *copies* of a cluster, and `Copies` is their status. An archive holds full backups and
-//! the changes between them. A standby is a cluster that replicates another one, or its archive.
+//! Both are *copies* of a cluster, and `Copies` is their status.
 
 mod archive;
 mod archive_safety;

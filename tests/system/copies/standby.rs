@@ -1,8 +1,6 @@
 //! Standby clusters: replication, promotion, and fencing of the former primary.
 //!
-//! A `Site` is one cluster. A standby is *seeding* until it has copied a full backup. A primary is
-//! *fenced* when it stops writes for its successor, and *diverged* after a forced promotion. A
-//! timeline is the part of an archive (a continuous backup) that one cluster wrote.
+//! A `Site` is one cluster.
 
 use std::{collections::BTreeSet, time::Duration};
 

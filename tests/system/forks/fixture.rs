@@ -1,7 +1,6 @@
 //! A cluster of three whose disks can be copied and restored, and the shell of its operator.
 //!
-//! Restoring older disks can cause a fork, in which members have committed different histories.
-//! `quorate salvage` creates a backup from the data directory of a stopped member.
+//! Restoring older disks can cause a fork.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Members that start with restored, empty or foreign disks must not cause the loss of a write.
 //!
-//! Otherwise the history could *fork*: members would commit different writes at the same revisions.
-//! `salvage_pairs` reads the keys and values in a stopped member's data directory.
+//! Otherwise the history could fork. `salvage_pairs` reads the keys and values in a stopped
+//! member's data directory.
 
 use quorate_harness::{DEADLINE, Launcher, eventually, put};
 

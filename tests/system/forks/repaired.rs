@@ -1,7 +1,5 @@
 //! Real forks: two members are restored and written to while the third is away, or an initial
 //! member starts again without its data.
-//!
-//! In a fork, members have committed different entries at the same log index.
 
 use std::path::Path;
 

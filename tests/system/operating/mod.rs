@@ -2,8 +2,7 @@
 //! PKCS#12 files that browsers import, and the runbooks of alerts.
 //!
 //! `recovery.sh` takes the kind of login, and then the procedures to run. A *restore drill* is a
-//! practice restore, a *fork* is a cluster whose members have diverging histories, and *salvage*
-//! makes a backup from a damaged data directory.
+//! practice restore.
 
 mod attribution;
 mod balancer;

@@ -2,8 +2,7 @@
 //! the backups of lost data.
 //!
 //! `Fixture::salvage` writes the readable parts of a data directory to the backup `out.db`, and
-//! `Fixture::restore` starts a node from that file. A backup's `lineage` is the random ID of the
-//! sequence of revisions that it belongs to.
+//! `Fixture::restore` starts a node from that file.
 
 use std::{fs, process::Command};
 

@@ -1,8 +1,7 @@
 //! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only
 //! when something is wrong.
 //!
-//! The fields (`Entries`) are compared with a listing of the public interface. Autopilot is the
-//! leader's task that removes dead members after `--reap-after`.
+//! The fields (`Entries`) are compared with a listing of the public interface.
 
 use quorate_surface::{Entries, Kind};
 use serde_json::json;

@@ -4,9 +4,7 @@
 //! `unpack_for_each_build` extracts the data directories that each earlier build has left as a
 //! fixture, and `read_json_lines` reads the responses that it gave.
 //!
-//! A standby replicates a primary cluster. In a failover, the primary is fenced (it stops accepting
-//! writes) and the standby is promoted. An archive is a continuous backup, with a timeline for each
-//! cluster that wrote to it. A lineage ID identifies one continuous sequence of revisions.
+//! In a failover, the primary is fenced and the standby is promoted.
 
 use std::fs;
 use std::ops::Range;

@@ -1,9 +1,7 @@
 //! Checks that this build reads the records with which earlier builds detected forked histories and
 //! rolled-back disks, and marked their backups.
 //!
-//! A member's history has *forked* if its log conflicts with the cluster's in a way that Raft
-//! cannot repair. A *lineage* identifies one continuous sequence of revisions. `answers.jsonl` has
-//! commands (`ask`) and the earlier build's output (`answer`).
+//! `answers.jsonl` has commands (`ask`) and the earlier build's output (`answer`).
 
 use std::fs;
 use std::path::Path;

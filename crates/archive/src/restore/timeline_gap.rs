@@ -5,8 +5,6 @@
 //! nothing by that time. This is not a given: its first backups may have expired, been taken late,
 //! or been stamped by a fast clock.
 //!
-//! A timeline is the part of an archive that one cluster wrote, and its head is its newest segment.
-//! A lineage is a continuous sequence of revisions: a restore or forced promotion starts a new one.
 //! An author records who wrote a revision, and when.
 
 use std::path::Path;

@@ -1,7 +1,6 @@
 //! Tests restores to times between the end of one timeline and the first full backup of the next.
 //!
-//! A timeline is the part of an archive that one cluster wrote. A `Shipper` uploads a leader's
-//! changes, and its `head` is the newest uploaded segment.
+//! A `Shipper` uploads a leader's changes, and its `head` is the newest uploaded segment.
 
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
 use kv_core::{Command, Put, Source, StandbyChange};

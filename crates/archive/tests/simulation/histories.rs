@@ -1,9 +1,7 @@
 //! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest
 //! segments are lost.
 //!
-//! A lineage is one continuous sequence of revisions, and a fork branches off from it. An
-//! incarnation tells apart clusters with the same ID. A timeline is the part of an archive that one
-//! cluster wrote, and its `Head` is its newest segment. A `Shipper` uploads changes.
+//! An incarnation tells apart clusters with the same ID. A `Shipper` uploads changes.
 
 use std::time::Duration;
 

@@ -4,9 +4,8 @@
 //! Two leaders upload at the same time, without knowing of each other. `QUORATE_ARCHIVE_SEEDS` sets
 //! the number of runs.
 //!
-//! A `Shipper` uploads one leader's changes as segments. A timeline is what one cluster has
-//! archived, and `Head` is its newest segment. A span is a range of revisions that can be restored.
-//! A gap has revisions that were compacted before their upload.
+//! A `Shipper` uploads one leader's changes as segments. A gap has revisions that were compacted
+//! before their upload.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]

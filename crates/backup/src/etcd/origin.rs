@@ -13,8 +13,7 @@ const TERMS_KEY: &[u8] = b"terms";
 /// The source of a backup. Backups of etcd and of earlier releases have the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupOrigin {
-    /// The random ID of the cluster's lineage: one continuous sequence of revisions, which a
-    /// restore or a forced promotion ends.
+    /// The random ID of the cluster's lineage.
     pub lineage_id: Option<u64>,
     /// A description of the missing data, if the backup is incomplete.
     pub incomplete: Option<String>,

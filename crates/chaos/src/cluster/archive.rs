@@ -1,8 +1,4 @@
 //! Archives a cluster that the run has started, and simulates the loss of all its nodes.
-//!
-//! The archive holds full backups and the changes between them. A *timeline* is the part of it that
-//! one cluster wrote, and a *span* is a stretch of a timeline in which every revision can be
-//! restored.
 
 use std::time::Instant;
 

@@ -1,7 +1,6 @@
 //! Tries undo, a standby and `quorate status` during an upgrade, and collects the results.
 //!
-//! Undo reverses a revision by writing a new one. A standby is a cluster that replicates the
-//! primary until it is promoted.
+//! Undo reverses a revision by writing a new one.
 
 use kv_process::outln;
 use quorate_checkers::Check;

@@ -1,8 +1,8 @@
 //! States with enough keys for a tree of three levels, where counts and sweeps rely on the
 //! summaries of subtrees.
 //!
-//! A sweep removes the records that a compaction has made unreachable. `State::plan` selects the
-//! records of a read from the index, and the plan then fetches them, at once or in pieces.
+//! `State::plan` selects the records of a read from the index, and the plan then fetches them, at
+//! once or in pieces.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
 //! An in-memory store for the state machine.
 //!
-//! A *sweep* removes the records that a compaction has made unreachable. Sweeping and saving the
-//! key index both proceed in *slices* of at most `max_keys` keys.
+//! Sweeping and saving the key index both proceed in *slices* of at most `max_keys` keys.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,7 +1,5 @@
 //! Random histories: the state machine and the reference model must return the same results,
 //! regardless of sweeps and restarts.
-//!
-//! A sweep deletes, a few keys at a time, the records that a compaction has made unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,5 @@
 //! Prefix quotas: their counters are compared with a recount of the stored records, and their
 //! decisions with the result of the same command without quotas.
-//!
-//! A sweep removes the records that a compaction has made unreachable.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Saved keys, together with the later records, restore the same state as all records.
 //!
-//! Saved keys are the key index, encoded in slices. A sweep removes compacted records.
+//! Saved keys are the key index, encoded in slices.
 
 use std::collections::BTreeSet;
 

@@ -12,8 +12,6 @@
 //! These requests were not replayed against etcd: `sweep KEYS` (one slice), `restart`, `records`
 //! (lists the content of the store), `now MS` (sets the timestamp of later commands),
 //! `renew LEASES`, `expire LEASES`, and `leases`.
-//!
-//! A sweep deletes the records that a compaction has made obsolete, a slice of keys at a time.
 
 use std::error::Error;
 use std::fmt::Write as _;

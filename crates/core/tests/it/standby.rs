@@ -1,7 +1,5 @@
 //! A standby: after it has copied another cluster and was promoted, clients cannot tell the two
 //! apart.
-//!
-//! A cutover is one attempt at a promotion. A sweep deletes compacted records.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]

@@ -1,8 +1,7 @@
 //! A block that is being written, or rewritten by a sweep.
 //!
 //! A block stores consecutive records under one key of the engine. It consists of frames, whose
-//! records are compressed together. A sweep removes the records that a compaction has made
-//! unreachable.
+//! records are compressed together.
 
 use bytes::Bytes;
 use kv_core::Revision;

@@ -9,7 +9,7 @@
 //! The frame's main revision is relative to that of the block, and an entry's to that of the frame.
 //!
 //! A block is a run of records that the engine stores as one value. `Coding` says how a frame is
-//! compressed, if at all. A sweep deletes the records that a compaction has made obsolete.
+//! compressed, if at all.
 
 use bytes::Bytes;
 use kv_core::Revision;

@@ -1,7 +1,7 @@
 //! Checks the readers of blocks, for a fuzz target and a property test.
 //!
 //! A block stores consecutive records under one key. Sealing adds an envelope with a checksum, and
-//! a draft is a block that is not sealed yet. A sweep removes compacted records.
+//! a draft is a block that is not sealed yet.
 
 use std::sync::Arc;
 

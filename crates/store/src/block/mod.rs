@@ -9,9 +9,9 @@
 //! decompresses little else. In format 3, a block is the plain entries of one frame. Both kinds can
 //! be in one store.
 //!
-//! A *record* is a put or a deletion, and a *sweep* is the cleanup after a compaction. *Plain*
-//! means uncompressed. Each engine value has an *envelope* with a checksum, which *unsealing*
-//! verifies and removes. `Damage` is the error for corrupt data.
+//! A *record* is a put or a deletion. *Plain* means uncompressed. Each engine value has an
+//! *envelope* with a checksum, which *unsealing* verifies and removes. `Damage` is the error for
+//! corrupt data.
 
 mod builder;
 mod draft;

@@ -11,8 +11,6 @@
 //!
 //! Every node compresses independently. Hashes, backups and the quota use uncompressed records;
 //! only snapshots carry compressed ones.
-//!
-//! A sweep is the pass that removes compacted records from the disk.
 
 mod compressor;
 mod dictionaries;

@@ -1,6 +1,6 @@
 //! Replaces a store's compression dictionaries, which can contain parts of compacted values.
 //!
-//! Once the *sweep* has removed the compacted records, a new dictionary is trained. A *walk* then
+//! Once the sweep has removed the compacted records, a new dictionary is trained. A *walk* then
 //! recompresses all blocks in short slices, and finally the old dictionaries are *retired*, which
 //! deletes them. The `EraseLedger` stores which ones are to be retired.
 //!

@@ -1,9 +1,9 @@
 //! The stages of an erasure pass. After a restart, the pass begins again at the first stage;
 //! stages that were already completed then finish quickly.
 //!
-//! A pass removes every trace of compacted values from the disk. It sweeps (deletes their records),
-//! replaces the compression dictionaries that were trained on them, saves the key index again, and
-//! rewrites the engine's files. `EraseLedger` is the stored record of what has been erased.
+//! A pass removes every trace of compacted values from the disk. It sweeps their records, replaces
+//! the compression dictionaries that were trained on them, saves the key index again, and rewrites
+//! the engine's files. `EraseLedger` is the stored record of what has been erased.
 //!
 //! A generation is one complete copy of the store's data; installing a snapshot starts a new one.
 //! `run_job` has the generation's writer prepare a batch, and waits until that is in the engine.

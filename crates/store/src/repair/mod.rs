@@ -4,7 +4,7 @@
 //! records (puts and deletions) of consecutive revisions. The key index in memory has the key,
 //! revision, version and length of every record, but not its value. The index therefore tells what
 //! a damaged block must contain. The *saved index* is its copy on disk, which spares a restart from
-//! reading the blocks that it covers. A *sweep* removes compacted records from their blocks.
+//! reading the blocks that it covers.
 //!
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
 //!
@@ -29,9 +29,9 @@
 //! | `non_blocks` | dictionaries, metadata and other pieces, which are repaired without a peer |
 //! | `unloaded` | a store whose key index cannot be built at startup |
 //!
-//! `store.live()` is the store's current data: its engine, key index and caches. The *scrub* is a
-//! background scan that verifies checksums. `was_verification_requested` tells whether an earlier
-//! run has asked for a full verification at this start.
+//! `store.live()` is the store's current data: its engine, key index and caches.
+//! `was_verification_requested` tells whether an earlier run has asked for a full verification at
+//! this start.
 
 mod blocks;
 mod non_blocks;

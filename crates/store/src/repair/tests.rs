@@ -1,6 +1,6 @@
 //! Repairs of a damaged store with the records of its peers. A piece is any entry of the storage
-//! engine, and a block is a piece with records. A sweep removes compacted records. A member is
-//! unloaded if damage keeps it from building its key index.
+//! engine, and a block is a piece with records. A member is unloaded if damage keeps it from
+//! building its key index.
 
 use std::ops::Bound;
 

@@ -5,7 +5,7 @@
 //!
 //! The *saved index* is an on-disk copy of the key index. The *meta record* has the store's
 //! revisions and *tallies*, the totals that reveal missing records or blocks. A block is
-//! *corrected* if a flipped bit was repaired. A *sweep* removes compacted records.
+//! *corrected* if a flipped bit was repaired.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Errors that abort a salvage, which creates a backup from the readable parts of a damaged store.
+//! Errors that abort a salvage.
 
 use std::io;
 

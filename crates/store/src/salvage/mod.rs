@@ -1,5 +1,5 @@
-//! Salvages a damaged store: reads its intact parts without changing it, applies entries of the log
-//! on top, and keeps track of what cannot be trusted.
+//! A *salvage* makes a backup from a damaged store. It reads the intact parts without changing the
+//! store, applies entries of the log on top, and keeps track of what cannot be trusted.
 //!
 //! ```text
 //! CandidateSearch ─→ Candidate (one per index copy) ─→ Salvage ─→ apply, mark_log_gap

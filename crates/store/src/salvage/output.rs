@@ -3,9 +3,8 @@
 //! History with a hole would give wrong answers to reads of past revisions, so it counts as
 //! compacted. That also removes the older values of lost keys.
 //!
-//! A *salvage* creates a backup from the readable parts of a damaged store and its log. The `spill`
-//! has the records from replaying that log. A *placeholder lease* stands in for a lost one that
-//! keys still refer to. An `Authorship` says who wrote a revision, and when.
+//! The `spill` has the records from replaying the damaged store's log. A *placeholder lease* stands
+//! in for a lost one that keys still refer to. An `Authorship` says who wrote a revision, and when.
 
 use std::ops::{Range, RangeInclusive};
 

@@ -1,8 +1,7 @@
 //! Replays log entries on a possibly incomplete state, and tracks which results depend on lost or
 //! doubtful data.
 //!
-//! This is a step of a salvage, which makes a backup from the readable parts of a damaged store. It
-//! starts from a `Candidate`: the state according to one copy of the store's index.
+//! The replay starts from a `Candidate`: the state according to one copy of the store's index.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 

@@ -1,6 +1,6 @@
 //! Spills the records written by replayed log entries to an anonymous temporary file.
 //!
-//! The log is replayed during a salvage, which creates a backup from a damaged data directory.
+//! The log is replayed during a salvage.
 
 use std::{
     fs::{self, File},

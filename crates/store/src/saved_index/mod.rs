@@ -18,8 +18,8 @@
 //! The copy is derived data. A start checks the result against the tallies of records and blocks,
 //! and reads everything if they differ.
 //!
-//! The *engine* is the key-value storage below the store, and holds the records in *blocks*. A
-//! *sweep* removes compacted records, and *tallies* are running totals of what is stored.
+//! The *engine* is the key-value storage below the store, and holds the records in *blocks*.
+//! *Tallies* are running totals of what is stored.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;

@@ -1,8 +1,7 @@
 //! Reads the saved index.
 //!
 //! The saved index is a copy of the in-memory key index, from which a `Restorer` rebuilds the state
-//! without reading all records. A *sweep* removes compacted records from the engine, the ordered
-//! key-value storage beneath the store. The revisions swept since the save are listed under
+//! without reading all records. The revisions swept since the save are listed under
 //! `Key::SweptRevisions`. A *tally* is a count and a sum over stored items, which reveals missing
 //! or extra ones.
 

@@ -1,9 +1,8 @@
 //! Tests of the saved index: a copy of the key index in the engine, which lets a store open without
 //! reading every block of records.
 //!
-//! A sweep removes compacted records, and `Key::SweptRevisions` lists those swept since the index
-//! was saved. With `Drive::Caller`, there is no background writer: `Store::drive` writes one batch
-//! of applied entries to the engine.
+//! `Key::SweptRevisions` lists the records swept since the index was saved. With `Drive::Caller`,
+//! there is no background writer: `Store::drive` writes one batch of applied entries to the engine.
 
 use std::{ops::Bound, sync::Arc};
 

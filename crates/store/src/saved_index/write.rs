@@ -1,8 +1,7 @@
 //! Writes the saved index, and the lists of its records that sweeps have removed since.
 //!
 //! The saved index is a copy of the in-memory key index in the storage engine, so that a start need
-//! not read all records. A sweep removes compacted records. `codec::seal` adds a version and a
-//! checksum to a value.
+//! not read all records. `codec::seal` adds a version and a checksum to a value.
 
 use std::ops::Bound;
 

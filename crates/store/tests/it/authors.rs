@@ -1,7 +1,6 @@
 //! Tests that the author of a revision is kept as long as the revision, and is removed with it.
 //!
-//! The author is the user and client address that made a revision. A *sweep* removes compacted
-//! records from the engine, the ordered key-value storage beneath the store.
+//! The author is the user and client address that made a revision.
 
 use std::ops::RangeInclusive;
 

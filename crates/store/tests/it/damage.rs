@@ -1,7 +1,5 @@
 //! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong
 //! value. `QUORATE_FLIPS` sets the number of flips.
-//!
-//! A *sweep* removes compacted records, and a *scrub* verifies the checksums of all values.
 
 use std::{
     fs,

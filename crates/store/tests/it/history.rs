@@ -1,7 +1,7 @@
 //! History is read in order and in whole revisions, wherever its records are stored.
 //!
 //! A record (a put or a deletion) waits in the write queue until it reaches the engine, the storage
-//! on disk. A sweep removes compacted records.
+//! on disk.
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};

@@ -1,8 +1,7 @@
 //! A sequence of commands has the same results on disk, in memory, after a restart, and from a
 //! snapshot.
 //!
-//! A sweep removes the records that a compaction has made unreachable, one step at a time. A view
-//! is the consistent state of a store from which a snapshot is sent.
+//! A view is the consistent state of a store from which a snapshot is sent.
 
 use bytes::Bytes;
 use kv_core::{Command, MetadataEntry, Range};

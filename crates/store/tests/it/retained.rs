@@ -1,6 +1,6 @@
 //! Tests that compacted revisions are readable for the archive only while they are complete.
 //!
-//! A sweep removes compacted revisions. The store remembers which of them are still complete.
+//! The store remembers which compacted revisions are still complete.
 
 use std::path::Path;
 

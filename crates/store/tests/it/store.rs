@@ -1,7 +1,7 @@
 //! The store's public API: opening, syncing, snapshots, compaction.
 //!
 //! A generation is a directory with a complete copy of the data, and `CURRENT` names the live one.
-//! A sweep deletes compacted records. A view is an open snapshot.
+//! A view is an open snapshot.
 
 use std::{
     fs,

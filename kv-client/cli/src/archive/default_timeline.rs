@@ -1,8 +1,7 @@
 //! Prevents a restore from silently choosing the timeline that a restore drill has left behind.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote, and a *lineage* is one continuous
-//! sequence of revisions. A restore starts a new one of each, so a cluster that was restored only
-//! for practice can own the latest timeline. A `Point` is the revision or time to restore.
+//! A restore starts a new timeline and a new lineage, so a cluster that was restored only for
+//! practice can own the latest timeline. A `Point` is the revision or time to restore.
 
 use kv_archive::{
     Point, Timeline,

@@ -3,8 +3,7 @@
 //! The lag is the age of the first write that the archive lacks. The age of its newest point would
 //! mislead, because an idle cluster uploads nothing.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote. `Plain` escapes control
-//! characters.
+//! `Plain` escapes control characters.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! Restores an earlier state of a running cluster from an archive, and ensures that this state
 //! belongs to the cluster's own lineage.
 //!
-//! A lineage is one continuous sequence of revisions, identified by a random ID. A restore or a
-//! forced promotion of a standby forks a new one. A timeline is the part of an archive that one
-//! cluster wrote, and `Reached` is the revision and time at which a restore has ended.
+//! `Reached` is the revision and time at which a restore has ended.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,9 +1,7 @@
 //! Detects from the archive alone that there may be writes after the newest restorable point of a
 //! timeline.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote: full backups, and *segments* with
-//! the changes between them. Its `head` is the header of its newest segment. A *lineage* is one
-//! continuous sequence of revisions, so revisions are comparable only within one.
+//! Revisions are comparable only within one lineage.
 
 use std::fmt;
 

@@ -1,9 +1,6 @@
 //! `archive list|verify`, and what other commands read from an archive.
 //!
-//! An archive holds full backups, and segments with the changes between them. A timeline is the
-//! part that one cluster wrote, a span is a part of that without a gap, and `Reached` is a
-//! restorable revision with its time. A lineage identifies one continuous sequence of revisions; a
-//! restore or a forced promotion begins a new one.
+//! `Reached` is a restorable revision with its time.
 
 mod default_timeline;
 mod lag;

@@ -1,8 +1,6 @@
 //! Opens an archive according to the flags, and restores a point from it.
 //!
-//! An archive has full backups and the changes between them. A timeline is the part that one
-//! cluster wrote, and a `Point` is a revision or time to restore. `Plain` escapes control
-//! characters.
+//! A `Point` is a revision or time to restore. `Plain` escapes control characters.
 
 use std::{
     io::IsTerminal,

@@ -1,8 +1,6 @@
 //! `archive verify`: restores an archive in a scratch folder, and compares hashes.
 //!
-//! An archive has full backups and the changes between them. A *timeline* is the part that one
-//! cluster wrote, and a `Span` is a range of its restorable points. A *lineage* is one continuous
-//! sequence of revisions: a restore starts a new one.
+//! A `Span` is a range of a timeline's restorable points.
 
 use std::{io::BufWriter, path::Path};
 

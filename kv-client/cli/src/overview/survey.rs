@@ -1,8 +1,8 @@
 //! Asks each endpoint which cluster it belongs to. Only the client can find faults in its list of
 //! endpoints.
 //!
-//! Each fault becomes a `Finding`, a problem that `status` reports. Clusters with the same cluster
-//! ID are told apart by the random ID that each leader draws for its term.
+//! Each fault becomes a `Finding`. Clusters with the same cluster ID are told apart by the random
+//! ID that each leader draws for its term.
 
 use std::{collections::BTreeMap, time::Duration};
 

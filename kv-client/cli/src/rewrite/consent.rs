@@ -1,8 +1,7 @@
 //! Shows what a job would change, gets the user's consent, and runs it: in one revision if that is
 //! enough.
 //!
-//! A job is an undo, a revert or an import, which the API calls *rewrites*. One that is too large
-//! for a single revision is written in *parts*, one revision each.
+//! A job is what the API calls a rewrite.
 
 use std::io::IsTerminal;
 

@@ -1,7 +1,7 @@
 //! `revert --from`: reads keys from an archive or a backup.
 //!
-//! An archive has full backups and the changes between them. The keys are collected in a `Spool`,
-//! which moves their values to a temporary file once there are many, and are then imported.
+//! The keys are collected in a `Spool`, which moves their values to a temporary file once there are
+//! many, and are then imported.
 
 use std::path::Path;
 

@@ -1,9 +1,7 @@
 //! Builds the requests of a rewrite command: a single one, or one for each part.
 //!
-//! A *rewrite* (`undo`, `revert` or `import`) changes many keys in one revision. If it is too large
-//! for that, it is split into key ranges, called *parts*. A `Spool` holds the sorted keys to
-//! import, with large data in a temporary file, and a `Dump` is the share of them in one request's
-//! body.
+//! A `Spool` holds the sorted keys to import, with large data in a temporary file, and a `Dump` is
+//! the share of them in one request's body.
 
 use bytes::Bytes;
 use kv_client::Rewrite;

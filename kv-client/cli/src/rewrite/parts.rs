@@ -3,7 +3,7 @@
 //! A part writes only the keys that still differ. So it can be sent again after any failure, to any
 //! node, and running the command again continues the job.
 //!
-//! A job is an undo, a revert or an import. Its preview is a dry run.
+//! A job is a rewrite. Its preview is a dry run.
 
 use std::{io::IsTerminal, time::Duration};
 

@@ -1,7 +1,4 @@
 //! The report of a rewrite, or of all its parts, as text.
-//!
-//! A rewrite is an undo, a revert or an import. A large one is a job of several transactions, its
-//! parts.
 
 use kv_process::{
     errln,

@@ -1,8 +1,7 @@
 //! Holds the key-value pairs of a file or a backup in key order, until they are imported. The keys
 //! stay in memory, and the values spill to a temporary file once there are many.
 //!
-//! A large import is sent in *parts*. Each is a `Dump`: a list of keys with their values and
-//! leases.
+//! Each part of a large import is a `Dump`: a list of keys with their values and leases.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Bound, os::unix::fs::FileExt};
 

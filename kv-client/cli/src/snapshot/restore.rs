@@ -1,7 +1,6 @@
 //! `snapshot restore`: creates a data directory from a backup.
 //!
-//! An archive holds full backups and the changes between them, in one timeline for each cluster
-//! that wrote to it. A `Founder` describes an initial member of the restored cluster.
+//! A `Founder` describes an initial member of the restored cluster.
 
 use std::fs::File;
 use std::io;

@@ -93,8 +93,8 @@ async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<Check
     let destination = crate::archive::ReadFlags::default().open(url)?;
     let dir = std::env::temp_dir();
 
-    // A URL with timelines, the histories that clusters have uploaded, is a continuous archive.
-    // The credentials may not allow listing objects, so an error does not stop the backup.
+    // A URL with timelines is a continuous archive. The credentials may not allow listing objects,
+    // so an error does not stop the backup.
     if destination
         .timelines()
         .await

@@ -1,7 +1,4 @@
 //! `snapshot status`: checks a backup, and prints what it contains.
-//!
-//! A lineage is one continuous sequence of revisions; a restore or forced promotion starts a new
-//! one.
 
 use std::fs::File;
 use std::io::{BufReader, Seek};

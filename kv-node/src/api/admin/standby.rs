@@ -9,9 +9,7 @@
 //!
 //! The answers to `GET` have the cluster's history in a header, once it has an identity.
 //!
-//! A *history* (`Lineage`) is a continuous sequence of revisions with a random ID. A *primary term*
-//! is the period in which one cluster accepts its writes. A *fence* stops these writes so that a
-//! standby can take over, which is the *cutover*.
+//! A *primary term* is the period in which one cluster accepts its writes.
 
 use std::time::Duration;
 

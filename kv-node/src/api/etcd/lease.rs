@@ -1,8 +1,7 @@
 //! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals
 //! and expiry.
 //!
-//! `require_primary` fails on a standby, a cluster that only replicates another one. It also fails
-//! on a fenced cluster, which has stopped its writes so that its standby can take over.
+//! `require_primary` fails on a standby and on a fenced cluster.
 
 use std::{pin::Pin, time::Duration};
 

@@ -1,7 +1,6 @@
 //! Metrics that describe the state of a node. They are updated at each scrape.
 //!
-//! *Autopilot* is the leader's task that promotes learners and replaces failed members. The *hub*
-//! distributes events to the watches of a node.
+//! The *hub* distributes events to the watches of a node.
 
 use kv_core::AlarmKind;
 use metrics::{Gauge, describe_counter, describe_gauge, gauge};

@@ -8,10 +8,9 @@
 //! another thread only if the value is not in the page cache. Scans and transactions always go
 //! through [`block_in_place`].
 //!
-//! A standby is a cluster that replicates another one, its source. It rejects linearizable reads
-//! until it is promoted to primary. A former primary is *superseded* once another cluster has taken
-//! over, and also *retired* if it does not follow that cluster. A sweep removes compacted revisions
-//! from disk.
+//! A standby rejects linearizable reads until it is promoted to primary. A former primary is
+//! *superseded* once another cluster has taken over, and also *retired* if it does not follow that
+//! cluster.
 
 use std::time::Duration;
 

@@ -10,8 +10,7 @@
 //!
 //! While there is no leader, a call is *held*: it waits instead of failing. Its `HoldPolicy` says
 //! for how long, depending on the kind of client. A *diagnosis* token can be obtained without a
-//! leader, and only permits reading the state of the cluster. A *standby* is a cluster that
-//! replicates another one, and rejects writes until it is promoted.
+//! leader, and only permits reading the state of the cluster.
 
 use std::{
     ops::Deref,
@@ -757,9 +756,8 @@ impl Session {
         result
     }
 
-    /// Proposes a fence: the command that stops the writes of this cluster, so that its standby can
-    /// take over. It is sent as an amendment, a log entry that fails if the cluster configuration
-    /// has changed.
+    /// Proposes a fence. It is sent as an amendment, a log entry that fails if the cluster
+    /// configuration has changed.
     pub(in crate::api) async fn propose_fence(
         &self,
         expected_config: &AppliedClusterConfig,

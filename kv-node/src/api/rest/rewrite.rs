@@ -1,8 +1,6 @@
 //! `POST /v1/undo`, `/v1/revert` and `/v1/import`.
 //!
-//! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
-//! is either atomic, or split into parts that are each written as a separate revision. A `Problem`
-//! is an error response.
+//! A `Problem` is an error response.
 //!
 //! The query parameter `part_of` marks a request as one part of a rewrite. Its value is the
 //! revision that was current before the first part. The client sends the same value with every

@@ -1,4 +1,4 @@
-//! Builds the transaction of an undo, revert or import (a rewrite), key by key and in key order.
+//! Builds the transaction of a rewrite, key by key and in key order.
 //!
 //! Its comparisons make it fail if a key has changed since it was planned. Single-key comparisons
 //! detect updates and deletions. If the rewrite must also fail when a key is created in a range,

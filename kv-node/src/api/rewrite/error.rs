@@ -1,8 +1,7 @@
 //! Errors of a rewrite, none of which has changed any key.
 //!
-//! A rewrite is an undo, revert or import: it gives many keys the values of an earlier revision or
-//! of a file, in one new revision. A client can preview it with a dry run. Errors reach the client
-//! as a `Problem`, the JSON error response of the HTTP API.
+//! A client can preview a rewrite with a dry run. Errors reach the client as a `Problem`, the JSON
+//! error response of the HTTP API.
 
 use bytes::Bytes;
 use http::StatusCode;

@@ -4,8 +4,8 @@
 //! reaches all members, backups, archives and standbys without a new format, and release 0.1.2
 //! shows it as a part of the address.
 //!
-//! A rewrite is an undo, a revert or an import. A large one takes several revisions, its parts,
-//! which have the same `part_of`. A revision's author is the user and address that wrote it.
+//! The parts of a large rewrite have the same `part_of`. A revision's author is the user and
+//! address that wrote it.
 
 use kv_core::{Author, Authorship, internals::EndedLeases};
 use kv_proto::history::Mark;

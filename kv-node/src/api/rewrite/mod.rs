@@ -1,5 +1,5 @@
-//! Undo, revert and import: writes that give many keys the values of an earlier revision or a file,
-//! in one new revision.
+//! A *rewrite* is an undo, a revert or an import: a write that gives many keys the values of an
+//! earlier revision or a file, in one new revision.
 //!
 //! The receiving node compares the keys with their target state, and proposes the difference
 //! as one ordinary transaction, which is exempt from `--max-txn-ops`. The transaction compares

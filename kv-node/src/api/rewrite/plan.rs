@@ -1,9 +1,8 @@
 //! Determines the target state of each key of a rewrite.
 //!
-//! A *rewrite* is an undo, a revert or an import. It is one transaction, or several *parts* if it
-//! is large. A *guard* is a comparison that fails the transaction if a key has changed since it was
-//! planned. A *mark* records which rewrite wrote a revision. An import that *prunes* also deletes
-//! the selected keys that its file lacks.
+//! A *guard* is a comparison that fails the transaction if a key has changed since it was planned.
+//! A *mark* records which rewrite wrote a revision. An import that *prunes* also deletes the
+//! selected keys that its file lacks.
 
 use bytes::Bytes;
 use kv_core::{

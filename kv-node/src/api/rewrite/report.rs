@@ -1,7 +1,4 @@
 //! Builds the report of a rewrite, and the value diffs for reports and the history.
-//!
-//! A rewrite is an undo, revert or import: it gives many keys the values of an earlier revision or
-//! a file, in one new revision.
 
 use bytes::Bytes;
 use kv_core::Revision;

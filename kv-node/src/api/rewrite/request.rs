@@ -1,7 +1,7 @@
 //! The parameters of an undo, revert or import.
 //!
-//! These operations are called rewrites. A large one is written in parts, one revision each. The
-//! history labels each such revision with a mark, which names the rewrite that has written it.
+//! The history labels each revision of these operations with a mark, which names the rewrite that
+//! has written it.
 
 use bytes::Bytes;
 use kv_core::internals::KeySelector;

@@ -1,9 +1,7 @@
 //! Finds the keys of a rewrite in the index, in order. The index is read at fixed revisions, so
 //! its lock can be released between batches of keys.
 //!
-//! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
-//! is either atomic, or split into parts that are each written as a separate revision. An import
-//! that prunes also deletes the selected keys that it does not contain.
+//! An import that prunes also deletes the selected keys that it does not contain.
 //!
 //! `KeyWrites` is the history of one key in the index. `OPERATION_BYTES` is the overhead that the
 //! size of a rewrite counts for each write and comparison.

@@ -1,7 +1,4 @@
 //! Property tests of rewrites, on an in-memory store.
-//!
-//! A *rewrite* is an undo, a revert or an import. A large one runs in *parts*, one transaction
-//! each.
 
 use std::collections::BTreeMap;
 

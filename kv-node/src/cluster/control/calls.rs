@@ -88,8 +88,7 @@ impl CallRegistry {
     }
 
     /// Like [`CallRegistry::with_handler`], but refuses a caller whose log has forked from this
-    /// node's, that is, has committed different entries. The caller describes its log in a
-    /// [`RequestWithLogSummary`].
+    /// node's. The caller describes its log in a [`RequestWithLogSummary`].
     pub(crate) fn with_history_check<S, Req, Resp, Fut>(
         self,
         name: &'static str,

@@ -12,8 +12,7 @@
 //! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know.
 //! Their headers name no cluster and no node, because a new node knows neither.
 //!
-//! A `Ballot` is a proposal to bootstrap a cluster with certain members. The autopilot is the
-//! leader's task that promotes learners and replaces failed members.
+//! A `Ballot` is a proposal to bootstrap a cluster with certain members.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,9 +1,7 @@
 //! Registers this node's current name and addresses with the cluster, and detects when the node was
 //! removed. Other members no longer contact a removed member, so it has to ask.
 //!
-//! Two logs have *forked* if they have committed different entries at the same index, for example
-//! after disks were replaced by older copies. A *duplicate* is a second process that runs as the
-//! same member.
+//! A *duplicate* is a second process that runs as the same member.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Decides which membership changes the leader makes automatically. No I/O and no clock.
+//! *Autopilot* is the leader's task that promotes learners and replaces failed members. This module
+//! decides which membership changes it makes. No I/O and no clock.
 //!
 //! The `Roster` is the leader's view of all members and their health. The members that *work* are
 //! those that respond and store entries.

@@ -1,9 +1,8 @@
 //! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for
 //! the report.
 //!
-//! Autopilot promotes learners and replaces failed members. The *roster* is the leader's view of
-//! all members. A *fork* is a log conflict that Raft cannot repair. It is recorded in the
-//! membership so that the member is not removed as dead.
+//! The *roster* is the leader's view of all members. A fork is recorded in the membership so that
+//! the member is not removed as dead.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -3,10 +3,6 @@
 //! Such a member rejects the leader, so autopilot would consider it dead, and remove what may be
 //! the last copy of some writes. A fork can only be detected while the member runs, so it is stored
 //! in the membership, where it survives the member's shutdown, restarts and leader changes.
-//!
-//! Autopilot is the leader's task that promotes learners and replaces failed members. A member's
-//! history has *forked* if its log conflicts with the cluster's in a way that Raft cannot repair,
-//! for example after disks were rolled back.
 
 use openraft::ChangeMembers;
 

@@ -3,10 +3,6 @@
 //!
 //! `kv_client::Autopilot` reads this JSON. That type is released and cannot gain fields, so the
 //! node has its own.
-//!
-//! Autopilot is the leader's task that promotes learners and replaces failed members. A member's
-//! history has *forked* if its log conflicts with the cluster's in a way that Raft cannot repair,
-//! for example after disks were rolled back.
 
 use kv_proto::cluster::Next as PlannedAction;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,6 @@
 //! Creates the report on the members and autopilot's decisions, or requests it from the leader.
 //!
-//! Autopilot is the leader's task that promotes learners, and replaces or removes (reaps) failed
-//! members. It decides from the `Roster`: all members as the leader sees them. A failed member is
+//! Autopilot decides from the `Roster`: all members as the leader sees them. A failed member is
 //! either *silent* (it does not respond) or *stalled* (it responds, but stores no new entries).
 
 use std::time::Duration;

@@ -4,9 +4,7 @@
 //! election timeout. The others are fixed: a disk is no slower in a cluster with distant members,
 //! and its operator should not wait longer for a finding.
 //!
-//! A finding is a problem that the diagnosis, the analysis of all members' reports, shows to
-//! operators. Autopilot is the leader's task that promotes learners and replaces failed members. A
-//! probe is a test message over the link between two members.
+//! A probe is a test message over the link between two members.
 
 use std::time::Duration;
 

@@ -13,9 +13,6 @@
 //! A *tick* is a tenth of the election timeout, and at least 100 ms. `local` and `disk` count the
 //! ticks of `cluster::monitor`, so a pause of the process does not count as a stall. `follower` and
 //! `link` get the time from their callers, and `serving` reads the clock.
-//!
-//! Autopilot promotes learners and replaces failed members. The diagnosis reports problems and
-//! their causes to operators.
 
 pub(crate) mod disk;
 pub(crate) mod follower;

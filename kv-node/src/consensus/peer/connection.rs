@@ -6,8 +6,7 @@
 //!
 //! Two checks detect members whose disks were rolled back. A `Promise` records the term and index
 //! that a peer has acknowledged, and is broken if the peer later lacks that entry. Requests also
-//! carry a summary of the sender's log, so that the receiver can reject a *forked* history: one
-//! that conflicts with its own in a way that Raft cannot repair.
+//! carry a summary of the sender's log, so that the receiver can reject a forked history.
 
 use std::{error::Error, time::Duration};
 

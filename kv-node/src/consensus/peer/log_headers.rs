@@ -1,9 +1,8 @@
 //! Headers that identify the log history of a call's sender, for fork detection. Releases before
 //! 0.1.4 neither send nor read them.
 //!
-//! Two logs have *forked* if they have committed different entries at the same index, for example
-//! after disks were replaced by older copies. Term numbers can then repeat, so each leader draws a
-//! random ID for its term. A `LogSummary` lists a log's terms with these IDs.
+//! Term numbers can repeat after a fork, so each leader draws a random ID for its term. A
+//! `LogSummary` lists a log's terms with these IDs.
 
 use tonic::{
     Request, Status,

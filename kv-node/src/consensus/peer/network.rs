@@ -286,8 +286,7 @@ impl Network {
         self
     }
 
-    /// Sets the term history that calls carry to detect forks: logs that have committed different
-    /// entries, as after a disk was restored.
+    /// Sets the term history that calls carry to detect forks.
     pub(crate) fn with_history(mut self, history: TermHistory) -> Network {
         self.history = history;
         self

@@ -82,8 +82,7 @@ pub struct PeerService {
     pub(crate) leader_contact: LeaderContact,
     /// The votes and entries that peers have acknowledged, to detect a rolled-back disk.
     pub(crate) promises: Promises,
-    /// What is known about the other members' logs, to detect forks: logs that have committed
-    /// different entries at the same index.
+    /// What is known about the other members' logs, to detect forks.
     pub(crate) peer_logs: PeerLogs,
     pub(crate) space: SpaceMonitor,
     pub(crate) heartbeats: HeartbeatResponder,

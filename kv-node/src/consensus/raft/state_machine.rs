@@ -4,9 +4,8 @@
 //! or an entry needs a damaged value, applying waits: nothing is lost, because the log has all
 //! entries.
 //!
-//! An amendment is an entry that changes the replicated cluster configuration. That includes the
-//! lineage, which identifies this sequence of revisions and those it forked from. A standby is a
-//! cluster that replicates another one, its source. It is seeding until it has a full backup.
+//! An amendment is an entry that changes the replicated cluster configuration. The configuration
+//! includes the lineage.
 
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 

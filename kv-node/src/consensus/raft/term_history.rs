@@ -14,9 +14,8 @@
 //! release 0.1.4 send no summary, so only the checks in the log store and the state machine cover
 //! them.
 //!
-//! A summary lists the terms of a log, each with its first index and a random ID. Logs have forked
-//! if they have committed different entries. Promises are the votes and entries that a member has
-//! acknowledged. A standby is a cluster that replicates another one.
+//! A summary lists the terms of a log, each with its first index and a random ID. Promises are the
+//! votes and entries that a member has acknowledged.
 
 #[cfg(test)]
 mod properties;

@@ -4,9 +4,7 @@
 //! is changed by compare-and-set. The membership, which the Raft paper also calls a configuration,
 //! is not part of it.
 //!
-//! A lineage is one continuous sequence of revisions, identified by a random ID. A restore or a
-//! forced promotion starts a new one. A standby is a cluster that replicates another one, its
-//! source, until it is promoted. An amendment is a change of this configuration.
+//! An amendment is a change of this configuration.
 
 use bytes::Bytes;
 use kv_backup::internals::LogEnd;

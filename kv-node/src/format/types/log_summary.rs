@@ -11,8 +11,7 @@
 //!
 //! A summary does not know every entry. An unknown entry counts neither as different nor as equal.
 //!
-//! A lineage identifies one continuous sequence of revisions; a restore or a forced promotion
-//! begins a new one. A standby is a cluster that replicates another one, and shares its lineage.
+//! A standby shares the lineage of its source.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,9 +5,6 @@
 //! cluster, so every empty cluster waits until it can read its archive. An unreadable archive is
 //! not assumed to be empty, because the same outage may have destroyed the disks and cut off the
 //! object store. A cluster that has data never waits for its archive.
-//!
-//! The archive holds full backups and the changes between them, in *segments*. A *timeline* is the
-//! part of it that one cluster wrote, and its `head` is the newest segment.
 
 use std::time::Duration;
 
@@ -120,8 +117,6 @@ async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.
 pub(crate) fn is_new_and_empty(node: &Node) -> bool {
     let cluster_config = node.cluster_config();
-    // A lineage identifies one continuous sequence of revisions; a restore or a forced promotion
-    // starts a new one, with the earlier ones as its ancestors.
     let has_ancestors = cluster_config
         .history
         .as_ref()

@@ -1,11 +1,8 @@
 //! Fencing through the archive. Stops this cluster's writes when the archive names a successor, and
 //! marks the timelines that this cluster has replaced.
 //!
-//! A *fence* is an object in the archive with which another cluster, the successor, takes over. A
-//! *timeline* is the part of the archive that one cluster wrote. A *lineage* identifies one
-//! continuous sequence of revisions; a restore or a forced promotion starts a new one, with the
-//! earlier ones as its *ancestors*. An *epoch* is the range of revisions between two forced
-//! promotions of a standby. A *primary term* is the time during which one cluster is the primary.
+//! Here, a fence is an object in the archive with which another cluster, the successor, takes over.
+//! A *primary term* is the time during which one cluster is the primary.
 
 use std::time::Duration;
 

@@ -3,11 +3,8 @@
 //! The archiver reads committed changes from the store on its own thread, so that no write waits
 //! for it. Each job has its own loop, so that a slow one does not delay the others.
 //!
-//! The `Shipper` uploads the changes as segments. A timeline is the part of the archive that one
-//! cluster wrote, and its head is the newest segment. An audit checks that the timeline can still
-//! be restored. A lineage identifies one continuous sequence of revisions; a restore or a forced
-//! promotion begins a new one. A standby is a cluster that replicates another one; it is seeding
-//! while it copies a full backup.
+//! The `Shipper` uploads the changes as segments. An audit checks that the timeline can still be
+//! restored.
 //!
 //! | module | contents |
 //! | --- | --- |

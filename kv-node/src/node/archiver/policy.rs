@@ -2,8 +2,8 @@
 //! the cluster configuration. A leader that lacks them refuses to upload and warns, instead of
 //! silently archiving less. Only the flag value `none` removes a setting.
 //!
-//! The archive is a continuous backup, and `recipients` are the public keys for its encryption. An
-//! amendment is a log entry that changes the cluster configuration.
+//! `recipients` are the public keys for the archive's encryption. An amendment is a log entry that
+//! changes the cluster configuration.
 
 use std::time::Duration;
 

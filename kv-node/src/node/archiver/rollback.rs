@@ -3,11 +3,6 @@
 //! The primary normally begins a new lineage, so that the lost writes stay in the archive. But it
 //! may also have forgotten that another cluster has taken over, and must then stop its writes
 //! again.
-//!
-//! A lineage is one continuous sequence of revisions, with a random ID. A timeline is the part of
-//! an archive that one cluster wrote. Its `head` is the header of its newest segment. A fenced
-//! cluster rejects writes because another one takes over. It has diverged if it may have writes
-//! that its successor lacks.
 
 use kv_archive::{ArchiveError, Header, Timeline};
 use kv_core::{

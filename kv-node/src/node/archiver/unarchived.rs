@@ -4,8 +4,7 @@
 //! them may be the leader when the object store returns. The revisions are given up before they
 //! could cause a write to be rejected.
 //!
-//! The archive is the continuous backup that the leader uploads. A sweep deletes compacted records
-//! from the disk, and `limit_sweeps` sets the revision up to which it may. The store itself
+//! `limit_sweeps` sets the revision up to which a sweep may delete records. The store itself
 //! remembers across restarts which compacted revisions it still has.
 
 use std::{fs, io, ops::Range, path::Path, sync::atomic::Ordering, time::Duration};

@@ -1,8 +1,6 @@
 //! Audits the archive, uploads full backups, merges segments, and deletes what has expired.
 //!
-//! A timeline is the series of segments (batches of changes) that one cluster wrote. Its head is
-//! the newest one, and a span is a run without gaps. An audit checks that the head can be restored.
-//! A lineage is a continuous sequence of revisions, and rivals are conflicting timelines.
+//! An audit checks that a timeline's head can be restored. Rivals are conflicting timelines.
 
 use std::time::Duration;
 

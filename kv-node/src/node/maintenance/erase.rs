@@ -23,8 +23,7 @@ const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the node stops.
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     loop {
-        // Compacted revisions are retained until the archive (the continuous backup) has them.
-        // Erasing would delete them.
+        // Compacted revisions are retained until the archive has them. Erasing would delete them.
         while retained::retained_range(&store).is_some() {
             tokio::time::sleep(BLOCKED_POLL_INTERVAL).await;
         }

@@ -1,9 +1,8 @@
 //! Compares this node's log with those of the others while it starts, and whenever a peer call
 //! reveals a fork. A node that is outvoted stops serving.
 //!
-//! A *fork* means that members have committed different histories, for example after disks were
-//! restored. A node is *outvoted* if the cluster has continued with a history other than its own.
-//! Its directory may then be the last copy of some writes. The `Identity` is the node's persistent
+//! A node is *outvoted* if the cluster has continued with a history other than its own. Its
+//! directory may then be the last copy of some writes. The `Identity` is the node's persistent
 //! metadata.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

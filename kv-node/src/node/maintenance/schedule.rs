@@ -11,9 +11,6 @@
 //!
 //! The directory can be on another machine. A hung one must not block the node, so no file in it is
 //! accessed on a worker thread.
-//!
-//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
-//! promotion starts a new one.
 
 mod files;
 

@@ -1,7 +1,7 @@
 //! Proposes replicated changes to a standby's log, split into entries within the log's size limit.
 //!
-//! A standby is a cluster that replicates another one, its source. A copy (`Copied`) is a part of
-//! the source's data. `Authorship` says who wrote a revision, and when.
+//! A copy (`Copied`) is a part of the data of a standby's source. `Authorship` says who wrote a
+//! revision, and when.
 
 use kv_core::{
     Authorship, Copied, Record, Revision, StandbyChange,

@@ -1,9 +1,7 @@
 //! Executes the decisions of `failover` while this node leads, and publishes the standby's status.
 //!
-//! A standby is a cluster that replicates a source (`Upstream`): the primary cluster or its
-//! archive. It is seeding while it copies a full backup, and its fallback is the state that it had
-//! before. A promotion makes it the primary. A planned promotion first fences the primary, which
-//! stops its writes. A forced one proceeds without the primary, which has then diverged.
+//! The source (`Upstream`) is the primary cluster or its archive. The fallback of a seeding standby
+//! is the state that it had before.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -298,8 +296,7 @@ impl FailoverDriver<'_> {
                     () = leader.node.wait_for_source(|source| source.is_some()) => {}
                 }
             }
-            // A timeline is the part of an archive that one cluster has written. With
-            // `recheck_timeline`, first check whether the source has begun a new one.
+            // With `recheck_timeline`, first check whether the source has begun a new timeline.
             (Action::Follow { recheck_timeline }, Some(replicator)) => {
                 // The flag is set only during a promotion attempt, so any error is outdated.
                 if *recheck_timeline {

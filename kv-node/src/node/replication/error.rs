@@ -1,8 +1,4 @@
 //! Errors of standby replication.
-//!
-//! A standby is a cluster that replicates a source: the primary cluster or its archive. A timeline
-//! is the part of an archive that one cluster wrote. A lineage is a continuous sequence of
-//! revisions: a restore or forced promotion starts a new one.
 
 use kv_archive::ArchiveError;
 

@@ -1,9 +1,6 @@
 //! Standby replication: following another cluster, and taking over from it. Runs only on the
 //! leader.
 //!
-//! The primary is the cluster that accepts writes. A standby copies it, directly or from its
-//! archive (the source), until a promotion makes the standby the primary.
-//!
 //! | module | contents |
 //! | --- | --- |
 //! | `failover` | what the leader does next, without I/O or a clock |

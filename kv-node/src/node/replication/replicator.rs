@@ -7,12 +7,8 @@
 //! timestamp, which means that the right disks are back. A full backup cannot prove that.
 //! `source_log` finds the rollbacks that revisions do not show.
 //!
-//! This cluster is a *standby*, and its *source* is another cluster or that cluster's archive, in
-//! which each writer has its own *timeline*. A *lineage* is one continuous sequence of revisions,
-//! with a random ID. A restore or a forced promotion starts a new one. A forced promotion also
-//! skips to a later range of revisions, the next `Epoch`. *Seeding* copies a full backup. A
-//! *fenced* primary has stopped its writes so that its standby can take over. An *amendment*
-//! changes the replicated configuration, and `StandbyChange::redirect` sets the source.
+//! This cluster is a standby, and its source is another cluster or that cluster's archive. An
+//! *amendment* changes the replicated configuration, and `StandbyChange::redirect` sets the source.
 
 use std::{path::Path, time::Duration};
 

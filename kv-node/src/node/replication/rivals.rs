@@ -3,14 +3,11 @@
 //! A cluster may be stopped only by its successor, because `--standby-of` stays set after a
 //! failover, and its URLs may belong to an unrelated cluster by now.
 //!
-//! A primary is a cluster that accepts writes, and fencing it stops them. A fence with
-//! `Source::diverged` also names the successor, and marks the fenced cluster as unable to follow
-//! it.
+//! A fence with `Source::diverged` also names the successor, and marks the fenced cluster as unable
+//! to follow it.
 //!
-//! A lineage identifies one continuous sequence of revisions; a restore or a forced promotion
-//! begins a new one. It lists the points at which it forked from its ancestors, and counts the
-//! planned promotions, each of which begins a primary term. An epoch is a range of revisions: each
-//! forced promotion skips to a later one.
+//! A lineage lists the points at which it forked from its ancestors, and counts the planned
+//! promotions, each of which begins a primary term.
 
 use kv_client::Client;
 use kv_core::{

@@ -1,8 +1,7 @@
 //! Whether the cluster is a primary or a standby, according to the locally applied state.
 //!
-//! A `Source` is the cluster that this one replicates; a primary has none. A former primary is
-//! *fenced*: it rejects writes, and its source is its successor. It has *diverged* if it was
-//! replaced by force, and so may have writes that the successor lacks.
+//! A `Source` is the cluster that this one replicates; a primary has none. A fenced former primary
+//! has its successor as its source.
 
 use kv_core::{
     Source,

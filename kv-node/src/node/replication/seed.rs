@@ -9,9 +9,8 @@
 //! nothing, and changes no user. If the source is lost meanwhile, a forced promotion can therefore
 //! revert to that state.
 //!
-//! A standby is a cluster that replicates another one, its source. It is seeding during this copy,
-//! and its fallback is the revision of the state that it keeps. A revision's author is the client
-//! that wrote it.
+//! The standby is seeding during this copy, and its fallback is the revision of the state that it
+//! keeps. A revision's author is the client that wrote it.
 
 use std::{collections::HashSet, fs::File, iter::Peekable, ops::Range};
 

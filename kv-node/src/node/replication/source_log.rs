@@ -8,10 +8,10 @@
 //! standby describes no log, because it recovers from a rollback by copying again. Neither do
 //! releases up to 0.1.4.
 //!
-//! A lineage is one continuous sequence of revisions, with a random ID. A standby shares it with
-//! its source. An incarnation is a random number that identifies the Raft log of one cluster.
-//! Both are in the replicated cluster configuration, which log entries called amendments change.
-//! Its field `disputed` names a lineage in which the standby and its source have different writes.
+//! A standby shares its lineage with its source. An incarnation is a random number that identifies
+//! the Raft log of one cluster. The lineage and the incarnation are in the replicated cluster
+//! configuration, which log entries called amendments change. Its field `disputed` names a lineage
+//! in which the standby and its source have different writes.
 
 use kv_backup::internals::{LogTerms, Term};
 use kv_core::{

@@ -1,12 +1,11 @@
 //! The last steps of a promotion.
 //!
-//! A standby is a cluster that replicates another one, the primary. Promotion makes it accept
-//! writes. `StandbyLeader` is the standby's Raft leader, and a copy (`Copied`) is a batch of
-//! revisions that it applies through its log.
+//! `StandbyLeader` is the standby's Raft leader, and a copy (`Copied`) is a batch of revisions that
+//! it applies through its log.
 //!
 //! A forced promotion proceeds without the primary, whose last writes may be lost. So that no
 //! revision number is used twice, it skips to a later epoch (or era), a large block of revision
-//! numbers. It also starts a new `Lineage`: a continuous sequence of revisions with a random ID.
+//! numbers. It also starts a new `Lineage`.
 
 use bytes::Bytes;
 use kv_core::{

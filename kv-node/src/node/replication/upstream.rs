@@ -1,11 +1,7 @@
 //! The source of a standby: another cluster, or an archive. Both deliver the same stream of
 //! changes.
 //!
-//! The archive holds full backups and the changes between them, in *segments*. A *timeline* is the
-//! part of it that one cluster wrote. A *lineage* identifies one continuous sequence of revisions;
-//! a restore or a forced promotion starts a new one. To *fence* the source is to stop its writes,
-//! so that the standby can take over. A *primary term* is the time during which one cluster is the
-//! primary.
+//! A *primary term* is the time during which one cluster is the primary.
 
 use std::{
     fmt,

@@ -1,5 +1,5 @@
-//! A member's observations of its links, disks and machine. It draws no conclusions about others:
-//! `problems` does that from the evidence of all.
+//! *Evidence* is a member's observations of its links, disks and machine. The member draws no
+//! conclusions about others: `problems` does that from the evidence of all.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -1,7 +1,6 @@
 //! Findings about the archive and the standby.
 //!
-//! A finding is a problem that `quorate status` reports. A timeline is the part of an archive that
-//! one cluster wrote. Its `rivals` are timelines of other histories that continued beside it.
+//! The `rivals` of a timeline are timelines of other histories that continued beside it.
 
 use kv_proto::{
     cluster::duration,

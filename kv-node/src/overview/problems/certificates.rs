@@ -1,8 +1,6 @@
 //! Findings about the certificates of the members and their clients.
 //!
-//! A `Finding` is a problem in the cluster status, with advice and the members that cause it (its
-//! *culprits*). It is derived from the `evidence` of the *reporters*: the observations of the
-//! members that have just responded.
+//! The *reporters* are the members that have just responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

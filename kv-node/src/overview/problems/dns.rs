@@ -1,8 +1,6 @@
 //! Findings about DNS lookups of the members' host names.
 //!
-//! A finding is a problem that the cluster status reports, with its remedy. Its suspects are the
-//! members among which the cause lies. A `LinkEdge` is the result of one member's probes of
-//! another.
+//! A `LinkEdge` is the result of one member's probes of another.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -1,5 +1,8 @@
 //! A finding is a problem of the cluster that `quorate status` reports, with its remedy.
 //! `docs/operating/findings.md` describes each kind.
+//!
+//! The *culprits* of a finding are the members shown to be at fault. If that is unclear, the
+//! finding lists *suspects*: the members among which the cause lies.
 
 use kv_proto::{cluster::Problem, diagnosis};
 

@@ -1,14 +1,10 @@
 //! Findings about members whose histories have forked, or that withhold their votes to prevent a
 //! fork.
 //!
-//! Histories fork when members commit different entries, such as after their disks were restored
-//! from older images. A member is *outvoted* once it finds that the cluster continues with another
-//! history, and has *yielded* if it stays so when the other side stops. A lineage is the random ID
-//! of a history.
+//! A member is *outvoted* once it finds that the cluster continues with another history, and has
+//! *yielded* if it stays so when the other side stops.
 //!
-//! A finding is a problem that is reported to the operator, with the members that cause it
-//! (culprits) or may cause it (suspects). A reporter is a member that has just responded with its
-//! state and its observations (`evidence`).
+//! A reporter is a member that has just responded.
 
 use kv_process::{shell, words::count};
 

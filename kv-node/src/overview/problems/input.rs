@@ -1,7 +1,4 @@
 //! The input of a diagnosis: the cluster's state and the members' evidence.
-//!
-//! A diagnosis finds the problems that `quorate status` lists. *Evidence* is what a member reports
-//! about itself and its network links to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,6 @@
 //! Findings about the disks, memory, CPU time and clocks of the members' machines.
 //!
-//! A finding is a problem that the cluster status reports, with its remedy. Its culprits are the
-//! members shown to be at fault; if that is unclear, it lists suspects. A member's `evidence` is
-//! what it has measured, and a `LinkEdge` is the result of one member's probes of another.
+//! A `LinkEdge` is the result of one member's probes of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 

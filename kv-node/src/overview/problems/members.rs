@@ -1,10 +1,8 @@
 //! Findings that follow from what the leader sees of the members, and from their checks of
 //! readiness.
 //!
-//! A *finding* is a problem that `quorate status` reports. Its *culprits* are the members that
-//! cause it, and its *suspects* those that may. In `DiagnosisInput`, `evidence` has the
-//! measurements of each member that has just responded, and `edges` are the network links between
-//! members. *Autopilot* is the leader's task that replaces failed members.
+//! In `DiagnosisInput`, `evidence` has the measurements of each member that has just responded, and
+//! `edges` are the network links between members.
 
 use kv_proto::cluster::{Member, duration as format_duration};
 

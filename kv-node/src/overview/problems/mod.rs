@@ -17,8 +17,7 @@
 //! | `replicas` | the advice to scale a service back up |
 //! | `tolerance`, `summary` | what the cluster can lose |
 //!
-//! Evidence is what the members have measured. A fork is a conflict between logs that Raft cannot
-//! repair. `Copies` is the status of the archive and of replication to a standby cluster.
+//! `Copies` is the status of the archive and of replication to a standby cluster.
 
 mod archive_status;
 mod blame;

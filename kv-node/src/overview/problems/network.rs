@@ -1,8 +1,6 @@
 //! Findings about links, and about members that cannot be reached.
 //!
-//! A `Finding` is a problem that `quorate status` lists. Each member probes its *links* to the
-//! others, and reports the results as `evidence`. A *culprit* is a member that is known to be at
-//! fault. Without one, the members at both ends are *suspects*.
+//! Each member probes its *links* to the others, and reports the results as `evidence`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

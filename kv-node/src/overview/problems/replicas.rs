@@ -4,8 +4,7 @@
 //! gone, so it looks permanently lost. But its data is still on the volume, and any new replica
 //! continues with it.
 //!
-//! A `Finding` is a problem that `quorate status` lists. It is derived from the `evidence` that the
-//! responding members (`reporters`) send about themselves.
+//! The `reporters` are the members that have just responded.
 
 use super::{
     finding::{Code, Finding},

@@ -1,8 +1,6 @@
 //! Findings about flags and releases that differ between the members.
 //!
-//! A finding is a problem that the cluster status reports, with its remedy. Its culprits are the
-//! members shown to be at fault; if that is unclear, it lists suspects. `reporters` are the members
-//! that have just sent their own observations, the `evidence`.
+//! `reporters` are the members that have just sent their own observations, the `evidence`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,6 @@
 //! Findings about a quota or a disk that is full, or is forecast to fill up.
 //!
-//! A finding is a problem that is reported to the operator, with a remedy and the members that
-//! cause it (culprits). A reporter is a member that has just responded with its state and its
-//! observations (`evidence`). A standby is a cluster that replicates another one, its source.
+//! A reporter is a member that has just responded.
 
 use kv_proto::cluster::{Node, duration};
 

@@ -1,8 +1,6 @@
 //! The first line of the status: whether clients are served, and what the cluster can lose.
 //!
-//! `Copies` is the state of the cluster's archive (continuous backup), and of its replication if it
-//! is a standby of another cluster. A `Finding` is a detected problem, and its `culprits` are the
-//! members that cause it.
+//! `Copies` is the state of the cluster's archive, and of its replication if it is a standby.
 
 use kv_process::words::{count, list};
 use kv_proto::{

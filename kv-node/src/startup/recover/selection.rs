@@ -1,8 +1,7 @@
 //! Decides which survivor is the best, and what may be lost.
 //!
 //! A survivor is a stopped member whose data directory is given to `quorate recover`. It is fenced
-//! if it knows that the cluster has continued without it. Two logs have forked if they have
-//! committed different entries.
+//! if it knows that the cluster has continued without it.
 
 use std::collections::BTreeSet;
 

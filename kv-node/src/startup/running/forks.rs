@@ -1,10 +1,8 @@
 //! Compares the log with those of the other members before Raft starts, see
 //! [`crate::consensus::raft::forks`].
 //!
-//! Two logs have *forked* if they have committed different entries at the same index, for example
-//! after disks were replaced by older copies. A member with a forked log is a *rival*, and the side
-//! that must stop serving is *outvoted*. A member's *promise* is the highest term and log index
-//! that its peers have seen it acknowledge. A `LogSurvey` asks the peers about their logs.
+//! A member's *promise* is the highest term and log index that its peers have seen it acknowledge.
+//! A `LogSurvey` asks the peers about their logs.
 
 use std::{collections::BTreeSet, io};
 

@@ -575,7 +575,7 @@ impl Running {
     }
 
     /// Starts the tasks that compare the log with those of the other members, and adds the call
-    /// with which they do the same. A fork means that they have committed different histories.
+    /// with which they do the same.
     fn start_fork_detection(
         &self,
         node: &Node,

@@ -255,8 +255,8 @@ impl SalvageAttempt {
     /// What the backup records about its cluster. `incomplete` is set only if the cluster itself
     /// lacked data; losses through damage are not included.
     pub(crate) fn origin(&self) -> BackupOrigin {
-        // The origin records the cluster's lineage, which is one continuous sequence of revisions,
-        // and depends on its role as a primary or standby.
+        // The origin records the cluster's lineage, and depends on its role as a primary or
+        // standby.
         let lineage = ClusterConfig::decode(&self.applied_state.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);

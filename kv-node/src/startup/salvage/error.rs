@@ -1,5 +1,4 @@
-//! Errors of `quorate salvage`, which creates a backup from the readable parts of a damaged data
-//! directory.
+//! Errors of `quorate salvage`.
 
 use std::{io, path::PathBuf};
 

@@ -113,8 +113,7 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
 
     let metadata = auth::backup_metadata(&best.salvage, &mut best.losses, args.without_auth)?;
     let report = SalvageReport::new(&best, &args.to);
-    // A lineage is one continuous sequence of revisions. If the attempt does not know its ID, the
-    // identity file of the node may.
+    // If the attempt does not know the ID of the lineage, the identity file of the node may.
     let identity_lineage = source
         .identity
         .as_ref()

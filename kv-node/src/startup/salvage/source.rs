@@ -1,6 +1,6 @@
 //! Finds the stores and the log, and locks them against nodes without creating a file.
 //!
-//! They are the input of `quorate salvage`, which makes a backup from what is still readable.
+//! The stores and the log are the input of `quorate salvage`.
 
 use std::{
     cmp::Reverse,

@@ -1,8 +1,6 @@
 //! The flags of `quorate announce`, and the announcement that follows from them.
 //!
-//! An *announcement* is a key that tells balancers the address of one instance of a service. That
-//! address, once parsed, is a `Seed`. A *reservation* is a key without an address, which only
-//! claims URL paths for the service.
+//! An announced address, once parsed, is a `Seed`.
 
 use std::ffi::OsString;
 use std::net::IpAddr;

@@ -6,8 +6,7 @@
 //!
 //! A fixed pause would be too short for slow requests, or delay every restart.
 //!
-//! An instance is a server whose address this process announces to the balancers, with a key in the
-//! store. Deleting that key withdraws it.
+//! An instance is withdrawn by deleting its announcement.
 
 use std::time::Duration;
 

@@ -4,8 +4,6 @@
 //! To stop without losing a request, the order matters: withdraw the announcement, wait until the
 //! balancers have closed their connections (`drain`), and only then ask the server to stop. The
 //! server must therefore not get a stop signal in any other way (`child`).
-//!
-//! An announcement is a leased key with the server's address.
 
 mod args;
 mod child;

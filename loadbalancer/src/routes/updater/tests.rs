@@ -1,6 +1,4 @@
-//! Tests which service gets each path. An announcement is a key in the store whose JSON value tells
-//! balancers the address and paths of one instance of a service. A *reservation* is the key
-//! `services/NAME` itself, which has no address, and keeps other services from claiming its paths.
+//! Tests which service gets each path.
 
 use kv_proto::mvccpb::KeyValue;
 use proptest::prelude::*;

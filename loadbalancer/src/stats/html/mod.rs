@@ -4,9 +4,8 @@
 //! Links to the page's own files are relative, so that it works below a proxy's path prefix.
 //! The markup is in `loadbalancer/templates`, where askama escapes all text.
 //!
-//! A *pool* has the backends of a listener, or of one path (`route`) of a service. Instances
-//! register with *announcements*, which are leased keys. A `Finding` is a problem with a
-//! certificate.
+//! A *pool* has the backends of a listener, or of one path (`route`) of a service. A `Finding` is a
+//! problem with a certificate.
 
 mod responses;
 mod tables;

@@ -1,8 +1,8 @@
 //! The uses of the crate etcd-client, without TLS. `runner.py` describes the variables, the cues
 //! and the reports.
 //!
-//! A use is one kind of call. The drill is the script that causes an outage. It gives a cue, by
-//! creating a file, when the uses should make their next call.
+//! A use is one kind of call. The drill gives a cue, by creating a file, when the uses should make
+//! their next call.
 
 use std::{env, error::Error, path::Path, thread, time::Duration};
 

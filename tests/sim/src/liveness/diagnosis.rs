@@ -4,8 +4,6 @@
 //! *shared*: all members have the same fault. A `Flawed` link has a `LinkFault` in one direction,
 //! such as added latency (`Far`) or a firewall that drops new connections (`Closed`). `Lookups` is
 //! a fault of DNS.
-//!
-//! A `Finding` is a problem in the status, and its culprits are the members that it blames.
 
 use std::{sync::Arc, time::Duration};
 

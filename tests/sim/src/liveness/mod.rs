@@ -2,9 +2,9 @@
 //! [`availability`] checks what the [`observers`] saw at each member, and [`diagnosis`] checks the
 //! problems that the members report.
 //!
-//! Observers are clients that keep using each member. A finding is a problem in a member's status
-//! report. An outage is shared if all members have the same fault. A `Flawed` link is impaired
-//! rather than cut: with `Far`, for example, each message takes longer.
+//! Observers are clients that keep using each member. An outage is shared if all members have the
+//! same fault. A `Flawed` link is impaired rather than cut: with `Far`, for example, each message
+//! takes longer.
 
 mod availability;
 mod diagnosis;

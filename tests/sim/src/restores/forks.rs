@@ -1,10 +1,9 @@
 //! Finds forks by comparing the writes that the nodes have committed, and checks that the status
 //! reports them.
 //!
-//! A *fork* means that members of one cluster have committed different writes at the same revision.
-//! It can follow an *incident*, in which the simulation (`World`) replaces disks with older copies.
-//! The members on the losing side are *outvoted*, and must stop serving. `record_coverage` counts
-//! how often a run has reached a situation, to measure coverage.
+//! A fork can follow an *incident*, in which the simulation (`World`) replaces disks with older
+//! copies. The members on the losing side are *outvoted*, and must stop serving. `record_coverage`
+//! counts how often a run has reached a situation, to measure coverage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,9 +3,9 @@
 //! An incident may lose writes if the restored members do not know the address of the intact one,
 //! or if an image is from before an incident that may have lost writes.
 //!
-//! An image is a copy of a machine's disks, and foreign disks come from another cluster. In a fork,
-//! members have committed different histories. The epoch increases whenever the cluster may have
-//! given up a history. The ledger tracks which acknowledged writes must still exist.
+//! An image is a copy of a machine's disks, and foreign disks come from another cluster. The epoch
+//! increases whenever the cluster may have given up a history. The ledger tracks which acknowledged
+//! writes must still exist.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! The opposite of fork detection: while a majority of the members is intact and connected, it
 //! serves and is never reported as forked.
 //!
-//! A *fork* means that members have committed different histories. Those on the losing side are
-//! *outvoted*. A member is `Intact` if it has all that it stored, and `Affected` if its disks were
-//! replaced or it may have formed a quorum with such members.
+//! The members on the losing side of a fork are *outvoted*. A member is `Intact` if it has all that
+//! it stored, and `Affected` if its disks were replaced or it may have formed a quorum with such
+//! members.
 
 use std::time::Duration;
 

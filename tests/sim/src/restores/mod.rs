@@ -17,9 +17,8 @@
 //! | an intact majority serves, and is never called forked | `majority` |
 //! | members that `quorate recover` has replaced stop permanently, and keep their data | `situations::recovery` |
 //!
-//! In a fork, members have committed different histories, and the losing side is outvoted. A
-//! founder is an initial member of the cluster, and a foreign volume holds the data of another
-//! cluster.
+//! The losing side of a fork is outvoted. A founder is an initial member of the cluster, and a
+//! foreign volume holds the data of another cluster.
 
 mod clients;
 mod contents;

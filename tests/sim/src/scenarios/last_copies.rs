@@ -1,8 +1,6 @@
 //! Autopilot and a member that has the only copy of some writes.
 //!
-//! Autopilot is the leader's task that replaces members which have been down for `--reap-after`. A
-//! member has forked if its log conflicts with that of the others, here because their disks were
-//! rolled back.
+//! Members fork here because disks were rolled back.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Members that return with empty disks or older copies, beside members that have later entries.
 //!
-//! A founder is an initial member. In a fork, members have committed different histories, and the
-//! minority is outvoted: it stops serving. A lineage is the random ID of a history.
+//! A founder is an initial member. In a fork, the minority is outvoted: it stops serving.
 
 use std::time::Duration;
 

@@ -2,8 +2,7 @@
 //! continue, except where a guarantee depends on their absence.
 //!
 //! A site is a cluster, and each cluster writes its own timeline in the archive. The `ledger`
-//! records acknowledged writes, and all of them up to a *safe revision* must survive. A standby is
-//! *seeding* until it has copied a full backup, and *fences* the primary to stop its writes.
+//! records acknowledged writes, and all of them up to a *safe revision* must survive.
 
 use std::time::Duration;
 

@@ -7,7 +7,6 @@
 //! writes that the primary must have. After each drill, the documented procedures must lead back to
 //! a primary with a standby and an archive.
 //!
-//! A *standby* is a cluster that replicates the primary or its archive of backups and changes.
 //! `Weather` is the delay and packet loss of the network. The `Verdict` collects violations.
 
 mod checks;

@@ -2,8 +2,7 @@
 //! the primary lacks.
 //!
 //! A drill is a simulated incident with the operator's response. The `World` holds the state of the
-//! run, and each `Site` is one cluster: the primary, or the standby that replicates it. A lineage
-//! is one continuous sequence of revisions, identified by a random ID.
+//! run, and each `Site` is one cluster: the primary or the standby.
 
 use kv_core::Command;
 

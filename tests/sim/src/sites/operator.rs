@@ -1,9 +1,6 @@
 //! The operator's procedures, as the manual describes them.
 //!
-//! A site is a cluster. The primary accepts writes, and the standby replicates it, after seeding
-//! itself from a full backup. A promotion (`Cutover`) makes the standby the primary; a forced one
-//! skips to a later `Epoch` of revisions. A timeline is the part of the archive that one cluster
-//! wrote. The ledger tracks acknowledged writes.
+//! A site is a cluster. The ledger tracks acknowledged writes.
 
 use std::{fs::File, time::Duration};
 

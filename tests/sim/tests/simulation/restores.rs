@@ -1,7 +1,7 @@
 //! Short runs of the simulation of emptied and restored disks.
 //!
-//! In a fork, members have committed different histories, and the minority is outvoted. An incident
-//! replaces some disks. A stranger has the disk of another cluster.
+//! In a fork, the minority is outvoted. An incident replaces some disks. A stranger has the disk of
+//! another cluster.
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -5,8 +5,8 @@
 //! enable. `cargo build` therefore omits it. With `--workspace`, as in `scripts/build`, cargo
 //! includes it, but a mistake is only active after a call to [`plant`].
 //!
-//! The descriptions use the terms of docs/reference/glossary.md. A *fork* is a divergence between
-//! the histories of members, and a *founder* is an initial member of a cluster.
+//! The descriptions use the terms of docs/reference/glossary.md. A *founder* is an initial member
+//! of a cluster.
 
 use std::sync::OnceLock;
 

@@ -1,10 +1,10 @@
 //! Reads the directory of an engine without changing it. sled writes whenever it opens, so the
 //! files of an index are first copied to a scratch directory.
 //!
-//! This serves a *salvage*, which makes a backup from the readable parts of a damaged store. The
-//! engine's index maps each key to a `Slot`: the value itself, or its `Extent` in a value file. The
-//! index is stored twice, in sled and in the file `MANIFEST`. An `IndexImage` is one loaded copy,
-//! and its digest is a checksum over all entries.
+//! Only a salvage reads the engine in this way. The engine's index maps each key to a `Slot`: the
+//! value itself, or its `Extent` in a value file. The index is stored twice, in sled and in the
+//! file `MANIFEST`. An `IndexImage` is one loaded copy, and its digest is a checksum over all
+//! entries.
 
 use std::{
     fs::{self, File},

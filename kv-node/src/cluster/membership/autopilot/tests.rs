@@ -1,6 +1,5 @@
-//! Autopilot is the leader's task that promotes learners and replaces failed members. A `Roster` is
-//! the leader's view of the members. A member whose data differ from the leader's may hold the
-//! last copy of some writes.
+//! Tests of autopilot's decisions. A `Roster` is the leader's view of the members. A member whose
+//! data differ from the leader's may hold the last copy of some writes.
 
 use proptest::prelude::*;
 

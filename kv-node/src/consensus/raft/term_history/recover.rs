@@ -2,8 +2,8 @@
 //! has kept.
 //!
 //! The summary lists the first index and the ID of each term, so that members can tell whether
-//! their logs have diverged. Its lineage is the ID of the cluster's history. The commit mark is the
-//! last position that the log has recorded as committed.
+//! their logs have diverged. The commit mark is the last position that the log has recorded as
+//! committed.
 
 use kv_wal::{Position, Wal};
 

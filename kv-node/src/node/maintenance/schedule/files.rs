@@ -5,8 +5,7 @@
 //! lineage keeps an index of the backups that it has saved, and counts, replaces and deletes only
 //! those. A file that is not in the index is never touched: it may be the last copy of other data.
 //!
-//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
-//! promotion starts a new one. `private` creates files that other users of the machine cannot read.
+//! `private` creates files that other users of the machine cannot read.
 
 use std::{
     fs::{self, File},

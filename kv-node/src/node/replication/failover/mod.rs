@@ -18,10 +18,6 @@
 //! An epoch begins at a multiple of 10^12 revisions. A primary term is the time during which one
 //! cluster is the primary. A fence names the term that it is meant for, so a late one has no
 //! effect.
-//!
-//! A fence stops a primary's writes. A seeding standby is still copying a full backup. A timeline
-//! is the part of an archive that one cluster wrote. A lineage is one continuous sequence of
-//! revisions; a restore or forced promotion starts a new one.
 
 #[cfg(test)]
 mod tests;

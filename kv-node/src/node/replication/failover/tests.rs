@@ -4,10 +4,8 @@
 //! A command changes the view or reports an event, `after=N` seconds after the previous one. Its
 //! output is the next action.
 //!
-//! A promotion makes a standby cluster the primary. A planned one first *fences* the source, which
-//! then stops accepting writes; a token identifies that attempt. A fence is conditional if it
-//! cannot stop a later primary. A forced promotion proceeds without the source, which has then
-//! *diverged*. A standby is *seeding* until it has copied a full backup.
+//! A token identifies each attempt to fence the source. A fence is conditional if it cannot stop a
+//! later primary.
 
 use std::{error::Error, time::Duration};
 

@@ -1,9 +1,8 @@
 //! Situations in which a second cluster or a false fork could arise. This file has the steps that
 //! they share.
 //!
-//! A fork is a conflict between the committed logs of members; a false one is reported although
-//! there is none. `World` is the state of the simulated run. Its supervisor restarts each node that
-//! exits although it should run.
+//! A false fork is one that is reported although there is none. `World` is the state of the
+//! simulated run. Its supervisor restarts each node that exits although it should run.
 
 mod empty_founder;
 mod missed_terms;
