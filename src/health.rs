@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_process::{errln, outln};
 use kv_tls::ClientTls;
-use kv_tls::secrets::hide as redact_secrets;
+use kv_tls::internals::redact_secrets;
 
 use crate::http_client::get;
 

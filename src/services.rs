@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
 use kv_cli::{WriteOut, extension::table as format_table, internals::Global as ClientFlags};
-use kv_process::{errln, output::print, plain::json as escape_controls_in_json};
+use kv_process::{errln, internals::escape_json_controls, output::print};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
 use loadbalancer::commands::{Probe, ProbeArgs};
@@ -90,7 +90,7 @@ pub(crate) async fn list(
     };
 
     let text = match client_flags.write_out {
-        Some(WriteOut::Json) => escape_controls_in_json(&serde_json::to_string(&listing)?) + "\n",
+        Some(WriteOut::Json) => escape_json_controls(&serde_json::to_string(&listing)?) + "\n",
         _ => format_listing(&listing),
     };
     print(text).context("cannot write to standard output")?;

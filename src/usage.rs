@@ -7,9 +7,8 @@ use std::{
 
 use clap::Command;
 use kv_node::RunError;
-use kv_process::plain::plain as escape_control_characters;
-use kv_process::words::with_causes as format_with_causes;
-use kv_tls::secrets::hide as redact_secrets;
+use kv_process::internals::{escape_controls, format_with_causes};
+use kv_tls::internals::redact_secrets;
 
 /// Exit code for an invalid command line, the same as clap's.
 pub(crate) const EXIT_CODE: u8 = 2;
@@ -43,7 +42,7 @@ pub(crate) fn report_error(command: &Command, error: &anyhow::Error) -> ExitCode
     // Escape control characters line by line, because some errors list one problem per line.
     let text = text
         .split('\n')
-        .map(escape_control_characters)
+        .map(escape_controls)
         .collect::<Vec<_>>()
         .join("\n");
 

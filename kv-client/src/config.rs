@@ -4,7 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kv_tls::{Allowed as AllowedServers, ClientFiles, ClientTls, Flags as FlagNames};
+use kv_tls::{
+    ClientFiles, ClientTls,
+    internals::{AllowedCertificates, FlagNames},
+};
 
 use crate::Error;
 
@@ -52,7 +55,7 @@ impl Tls {
         let files = ClientFiles {
             ca: self.ca.clone(),
             // The default accepts every trusted certificate.
-            allowed: AllowedServers::default(),
+            allowed: AllowedCertificates::default(),
             cert: self.cert.clone(),
             key: self.key.clone(),
             insecure_skip_verify: self.insecure_skip_verify,

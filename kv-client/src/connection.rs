@@ -18,9 +18,14 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use kv_proto::internals::hold::{CLIENT_HEADER, CONNECTION_WINDOW_BYTES as HTTP2_WINDOW_BYTES_MAX};
-use kv_proto::{body::ends_with_its_last_frame, was_cut_off as is_unprocessed_after_goaway};
-use kv_tls::{Alpn, AnyStream, ClientTls, Corked, heard as notify_on_first_byte};
+use kv_proto::{
+    body::ends_with_its_last_frame,
+    internals::{
+        hold::{CLIENT_HEADER, CONNECTION_WINDOW_BYTES as HTTP2_WINDOW_BYTES_MAX},
+        is_unprocessed_after_goaway,
+    },
+};
+use kv_tls::{Alpn, AnyStream, ClientTls, Corked, internals::notify_on_first_byte};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -97,7 +97,7 @@ pub use startup::{
     running::{PeerPort, RunError, Running},
 };
 
-use kv_process::private::keep_all as make_new_files_private;
+use kv_process::internals::make_new_files_private;
 use startup::running;
 
 /// Internals for the simulation and this crate's integration tests. They change without notice.

@@ -36,7 +36,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use bytes::Bytes;
 use kv_core::{Command, Put, Range};
 use kv_node::{AuthOptions, Bootstrap, Config, CorruptionChecks, Env, Policy, Running};
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use tokio::time::Instant;
 
 use crate::common::{
@@ -208,7 +208,7 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     for _ in 0..2 {
         let config = machine.config("n0", bootstrap());
         let result = kv_node::run_node(config, Env::real(), std::future::pending()).await;
-        let error = with_causes(&result.unwrap_err());
+        let error = format_with_causes(&result.unwrap_err());
         assert!(error.contains("quorate snapshot restore"), "{error}");
     }
 }
@@ -419,7 +419,7 @@ async fn missing_log_is_not_replaced_by_an_empty_one() {
     };
 
     assert!(
-        with_causes(&error).contains("the log of this node is missing"),
+        format_with_causes(&error).contains("the log of this node is missing"),
         "{error:?}"
     );
     let file_count = std::fs::read_dir(machines[0].dir.join("wal"))

@@ -11,9 +11,8 @@ use kv_node::{
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
-    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
-    ServerFiles, ServerTls,
-    testing::{Authority, Pair as CertAndKey, Wanted as CertificateSpec},
+    Alpn, ClientFiles, ClientTls, Connector, PeerCertificate, Protocols, ServerFiles, ServerTls,
+    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
 };
 use tempfile::TempDir;
 use tokio::{
@@ -32,7 +31,7 @@ use crate::common::{
 };
 
 /// The names by which error messages refer to the TLS files.
-const FLAG_NAMES: Flags = Flags {
+const FLAG_NAMES: FlagNames = FlagNames {
     cert: "--cert",
     key: "--key",
     ca: "--ca",
@@ -45,7 +44,7 @@ fn server_files(identity: &CertAndKey, trusted_ca: Option<PathBuf>) -> ServerFil
         key: identity.key.clone(),
         trusted_ca,
         // Any name in a trusted certificate is accepted.
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         protocols: Protocols::default(),
         flags: FLAG_NAMES,
     }
@@ -54,7 +53,7 @@ fn server_files(identity: &CertAndKey, trusted_ca: Option<PathBuf>) -> ServerFil
 fn client_files(ca: PathBuf, identity: Option<&CertAndKey>) -> ClientFiles {
     ClientFiles {
         ca: Some(ca),
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         cert: identity.map(|identity| identity.cert.clone()),
         key: identity.map(|identity| identity.key.clone()),
         insecure_skip_verify: false,
@@ -64,7 +63,7 @@ fn client_files(ca: PathBuf, identity: Option<&CertAndKey>) -> ClientFiles {
 
 /// Mutual TLS with the same certificate for all connections. Clients and members must present
 /// certificates of the CA.
-fn mutual_tls(ca: &Authority, identity: &CertAndKey) -> Tls {
+fn mutual_tls(ca: &TestCa, identity: &CertAndKey) -> Tls {
     Tls {
         client: Some(server_files(identity, Some(ca.cert()))),
         peer: Some(server_files(identity, Some(ca.cert()))),
@@ -143,8 +142,8 @@ async fn count_keys(client: &mut KvClient<Channel>, key: &str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mutual_tls_rejects_untrusted_clients_and_members() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
-    let untrusted_ca = Authority::new(dir.path(), "stranger-ca");
+    let ca = TestCa::new(dir.path(), "ca");
+    let untrusted_ca = TestCa::new(dir.path(), "stranger-ca");
     let peers = [free_address(), free_address(), free_address()];
     let members = peers
         .iter()
@@ -158,7 +157,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
 
     let starting = peers.iter().enumerate().map(|(index, peer)| {
         let name = format!("n{index}");
-        let identity = ca.issue(&name, CertificateSpec::default());
+        let identity = ca.issue(&name, CertificateOptions::default());
         start(config(
             &dir,
             &name,
@@ -191,9 +190,9 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     // Every node serves a client with a certificate of the CA.
     let alice = ca.issue(
         "alice",
-        CertificateSpec {
+        CertificateOptions {
             common_name: "alice",
-            ..CertificateSpec::default()
+            ..CertificateOptions::default()
         },
     );
     for (index, url) in urls.iter().enumerate() {
@@ -205,12 +204,12 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     // Both ports reject a certificate that is missing, has expired, or is from another CA.
     let expired = ca.issue(
         "expired",
-        CertificateSpec {
+        CertificateOptions {
             expired: true,
-            ..CertificateSpec::default()
+            ..CertificateOptions::default()
         },
     );
-    let untrusted = untrusted_ca.issue("stranger", CertificateSpec::default());
+    let untrusted = untrusted_ca.issue("stranger", CertificateOptions::default());
     let peer_url = format!("https://localhost:{}", port_of(&peers[0]));
     for (identity, reason) in [
         (None, "requires a client certificate"),
@@ -278,12 +277,12 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_discovered_by_the_host_name_in_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
+    let ca = TestCa::new(dir.path(), "ca");
     let identity = ca.issue(
         "n",
-        CertificateSpec {
+        CertificateOptions {
             host: Some("localhost"),
-            ..CertificateSpec::default()
+            ..CertificateOptions::default()
         },
     );
     let tls = Tls {
@@ -315,13 +314,13 @@ async fn members_are_discovered_by_the_host_name_in_their_certificates() {
 #[tokio::test]
 async fn one_port_serves_http_and_https() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
-    let identity = ca.issue("server", CertificateSpec::default());
+    let ca = TestCa::new(dir.path(), "ca");
+    let identity = ca.issue("server", CertificateOptions::default());
     let alice = ca.issue(
         "alice",
-        CertificateSpec {
+        CertificateOptions {
             common_name: "alice",
-            ..CertificateSpec::default()
+            ..CertificateOptions::default()
         },
     );
     let tls = ServerTls::load(server_files(&identity, Some(ca.cert()))).unwrap();
@@ -381,8 +380,8 @@ async fn one_port_serves_http_and_https() {
 async fn certificate_common_name_identifies_the_user() {
     for client_certificates in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let ca = Authority::new(dir.path(), "ca");
-        let identity = ca.issue("n", CertificateSpec::default());
+        let ca = TestCa::new(dir.path(), "ca");
+        let identity = ca.issue("n", CertificateOptions::default());
         let config = Config {
             auth: AuthOptions {
                 client_certificates,
@@ -403,9 +402,9 @@ async fn certificate_common_name_identifies_the_user() {
         let test_node = start(config).await;
 
         let client_for = |name: &'static str| {
-            let options = CertificateSpec {
+            let options = CertificateOptions {
                 common_name: name,
-                ..CertificateSpec::default()
+                ..CertificateOptions::default()
             };
             kv_client(
                 &url,

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use http::StatusCode;
 use kv_client::{Credentials, LoginArgs};
-use kv_process::private::keep_all as make_new_files_private;
+use kv_process::internals::make_new_files_private;
 use kv_process::{errln, outln};
 use kv_tls::ClientTls;
 use quorate_chaos::internals::remove_leftover_guests as remove_members_added_by_chaos;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use kv_tls::testing::{Authority, Wanted as CertificateOptions};
+use kv_tls::internals::{CertificateOptions, TestCa};
 use quorate_harness::{
     BalancerPorts, Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
     start_balancer,
@@ -356,7 +356,7 @@ async fn start_live_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
 async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let ca = Authority::new(dir, "ca");
+    let ca = TestCa::new(dir, "ca");
     let [_, revoked] = ["good", "lost"].map(|name| ca.issue(name, CertificateOptions::default()));
     ca.issue(
         "stranger",

@@ -13,7 +13,10 @@ use http_body_util::BodyExt;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
-use kv_tls::{Allowed, Flags as FlagNames, Protocols, ServerFiles, ServerTls};
+use kv_tls::{
+    Protocols, ServerFiles, ServerTls,
+    internals::{AllowedCertificates, FlagNames},
+};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -271,7 +274,7 @@ async fn start_tls_collector(dir: &Path) -> Collector {
         key: dir.join("server-key.pem"),
         trusted_ca: Some(dir.join("client-ca.pem")),
         // Any name in a client certificate is allowed.
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         protocols: Protocols::default(),
         // The names of flags are needed only for error messages.
         flags: FlagNames {

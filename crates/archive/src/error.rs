@@ -4,7 +4,7 @@ use std::io;
 
 use http::StatusCode;
 use kv_backup::BackupError;
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 
 // `is_transient` looks for these phrases in the message, because `ArchiveError::Store` is part of
 // a released API and cannot get another field.
@@ -97,7 +97,7 @@ pub(crate) fn xml_element<'a>(response: &'a str, name: &str) -> Option<&'a str> 
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> ArchiveError {
         let error_text = error.to_string();
-        let cause_chain = with_causes(&error);
+        let cause_chain = format_with_causes(&error);
 
         let response = xml_element(&error_text, "Code")
             .zip(xml_element(&error_text, "Message"))

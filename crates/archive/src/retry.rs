@@ -10,7 +10,7 @@ use std::{
 };
 
 use http::StatusCode;
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
     client::{
@@ -151,7 +151,7 @@ impl RetryObserver {
         }
 
         // The library adds this prefix again.
-        let cause = with_causes(&error)
+        let cause = format_with_causes(&error)
             .trim_start_matches("HTTP error: ")
             .to_owned();
         let message = format!("{CONNECTION_LOST}: {cause}");

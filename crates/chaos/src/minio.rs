@@ -4,7 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use kv_process::child::{ENDS_WITH_US as KILL_WITH_PARENT_PREFIX, Program, Restartable, Signal};
+use kv_process::{
+    child::{Program, Restartable, Signal},
+    internals::KILL_WITH_PARENT_PREFIX,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

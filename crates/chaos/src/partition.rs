@@ -1,6 +1,6 @@
 //! Network partitions.
 
-use kv_process::words;
+use kv_process::internals::join_with_and;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -64,7 +64,7 @@ impl PartitionShape {
                 let isolated: Vec<String> =
                     others.drain(..isolated_followers).chain([leader]).collect();
                 (
-                    format!("{} isolated from the others", words::list(&isolated)),
+                    format!("{} isolated from the others", join_with_and(&isolated)),
                     two_way_links(&isolated, &others),
                 )
             }
@@ -84,8 +84,8 @@ impl PartitionShape {
                     others.drain(..minority_size - 1).chain([leader]).collect();
                 let description = format!(
                     "{} isolated from {}, with {bridge} connected to both,",
-                    words::list(&isolated),
-                    words::list(&others)
+                    join_with_and(&isolated),
+                    join_with_and(&others)
                 );
                 (description, two_way_links(&isolated, &others))
             }

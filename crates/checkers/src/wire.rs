@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb;
 
-use crate::history::{Compare, KeyValue, Keys, Op, OpReply, Test as Condition, Txn};
+use crate::history::{Compare, KeyValue, Keys, Op, OpReply, Test as RecordedCondition, Txn};
 
 /// A read at `revision`, or of the current state if that is 0.
 pub fn range(keys: &Keys, serializable: bool, revision: u64) -> RangeRequest {
@@ -48,8 +48,8 @@ pub fn delete(keys: &Keys) -> DeleteRangeRequest {
 /// the key must not exist.
 pub fn compare_and_set(key: &str, expected: Option<&str>, value: &str) -> TxnRequest {
     let condition = match expected {
-        Some(expected) => Condition::Value(expected.to_owned()),
-        None => Condition::Version(0),
+        Some(expected) => RecordedCondition::Value(expected.to_owned()),
+        None => RecordedCondition::Version(0),
     };
 
     txn(&Txn {
@@ -77,19 +77,19 @@ pub fn txn(txn: &Txn) -> TxnRequest {
 
 fn compare_to_wire(compare: &Compare) -> WireCompare {
     let (target, expected) = match &compare.is {
-        Condition::Value(value) => (
+        RecordedCondition::Value(value) => (
             CompareTarget::Value,
             TargetUnion::Value(value.clone().into()),
         ),
-        Condition::Version(version) => (
+        RecordedCondition::Version(version) => (
             CompareTarget::Version,
             TargetUnion::Version(version.cast_signed()),
         ),
-        Condition::CreateRevision(revision) => (
+        RecordedCondition::CreateRevision(revision) => (
             CompareTarget::Create,
             TargetUnion::CreateRevision(revision.cast_signed()),
         ),
-        Condition::ModRevision(revision) => (
+        RecordedCondition::ModRevision(revision) => (
             CompareTarget::Mod,
             TargetUnion::ModRevision(revision.cast_signed()),
         ),

@@ -187,6 +187,9 @@ pub mod internals {
         visit_key_sizes,
     };
 
+    // Descriptive names for released items, whose own names cannot change.
+    pub use crate::{permissions::Request as AccessRequest, response::Response as CommandResponse};
+
     /// Whether the secret that signs tokens may have been derived from an imported backup.
     ///
     /// Every import invalidates older tokens by raising [`crate::Settings::valid_from`] above 0. So

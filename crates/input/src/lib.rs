@@ -10,6 +10,13 @@ use std::{
     path::Path,
 };
 
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    // A descriptive name for a released item, whose own name cannot change.
+    pub use crate::clean as trim_and_unquote;
+}
+
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads a file, which may also be a pipe or a device.

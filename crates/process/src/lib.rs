@@ -59,6 +59,20 @@ pub mod internals {
     pub use crate::line_queue::LineQueue;
     pub use crate::srv::urls as srv_urls;
     pub use crate::threads::{InvalidThreads, configured_threads, runtime};
+
+    // Descriptive names for released items, whose own names cannot change.
+    pub use crate::{
+        child::ENDS_WITH_US as KILL_WITH_PARENT_PREFIX,
+        numbers::{id as parse_id, ungrouped as strip_thousands_separators},
+        panics::{as_here as inherit_panic_handling, contained as contain_panics},
+        plain::{Plain as EscapeControls, json as escape_json_controls, plain as escape_controls},
+        private::{keep_all as make_new_files_private, shut as deny_other_users},
+        settings::{
+            clean as trim_and_unquote, integer as parse_integer, path as choose_raw_or_trimmed_path,
+        },
+        shell::word as shell_quote,
+        words::{list as join_with_and, with_causes as format_with_causes},
+    };
 }
 
 /// The allocator of every program. It is defined here because the binary crates are compiled

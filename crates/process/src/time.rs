@@ -42,7 +42,7 @@ impl When {
     #[doc(hidden)]
     pub fn read(text: &str, use_local_zone: bool) -> Result<When, String> {
         // Strip surrounding spaces and quotes.
-        let text = kv_input::clean(text);
+        let text = kv_input::internals::trim_and_unquote(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
         if let Some(when) = When::parse_fixed_format(text)
             .filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))

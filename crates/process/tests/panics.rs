@@ -12,7 +12,10 @@ use std::{
     thread,
 };
 
-use kv_process::panics::{as_here as inherit_containment, contain, contained};
+use kv_process::{
+    internals::inherit_panic_handling,
+    panics::{contain, contained},
+};
 
 /// The environment variable that marks the child process, which panics.
 const CHILD_VARIABLE: &str = "KV_PROCESS_PANICS";
@@ -73,7 +76,7 @@ fn contained_panic_does_not_end_the_process() {
             tokio::task::yield_now().await;
             // Work that a contained task passes to another thread is contained as well.
             let blocking_task =
-                tokio::task::spawn_blocking(inherit_containment(|| panic!("a bad value")));
+                tokio::task::spawn_blocking(inherit_panic_handling(|| panic!("a bad value")));
             assert!(blocking_task.await.is_err());
             panic!("a bad request")
         }));

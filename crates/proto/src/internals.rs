@@ -12,6 +12,16 @@ pub mod retry;
 pub use error_code::ErrorCode;
 pub use error_metadata::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 
+// Descriptive names for released items, whose own names cannot change.
+pub use crate::{
+    cluster::{
+        Next as PlannedChange, Node as NodeReport, duration as format_duration_ms,
+        health as health_label,
+    },
+    copies::Standby as StandbyStatus,
+    was_cut_off as is_unprocessed_after_goaway,
+};
+
 // Encoded fields that are appended to a response, because its released struct cannot gain fields.
 use crate::codec::AppendedFields;
 

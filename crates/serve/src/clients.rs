@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     descriptors::overflow_limit,
-    fair_pool::{Place as Reservation, Room as FairPool},
+    fair_pool::{Place as Allocation, Room as FairPool},
     observer::{RejectionCallback, RejectionObserver},
     startup_gate::StartupGate,
 };
@@ -76,7 +76,7 @@ struct Client {
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: Arc<Client>,
-    reservation: Reservation,
+    reservation: Allocation,
     /// Whether the client has sent the preface of HTTP/2 or a request.
     is_established: AtomicBool,
     requests: AtomicUsize,
@@ -195,7 +195,7 @@ impl Clients {
         }))
     }
 
-    fn reserve_connection(&self, client: IpAddr) -> Option<Reservation> {
+    fn reserve_connection(&self, client: IpAddr) -> Option<Allocation> {
         let pool = &self.0.connections;
         let reserved = self.reserved_for_others(client);
         // A client that must leave connections free can only make room by evicting from clients

@@ -41,7 +41,7 @@ use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use kv_process::panics::contained;
+use kv_process::internals::contain_panics;
 use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
 use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -51,13 +51,11 @@ pub use authority::fuzz;
 use clients::Connection;
 pub use clients::{Clients, client_of};
 pub use descriptors::raise_open_files;
-// A `Room` is a pool of bytes that clients share fairly, and a `Place` is a reservation in it.
 pub use fair_pool::{Place, Room};
 use http_server::{BoxService, HttpServer};
 // `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use response::{BoxBody, BoxError};
-// Aborts the current response if the given `Place` is evicted.
 pub use response_abort::ends_with;
 pub use upgrade::Upgrade;
 
@@ -74,6 +72,12 @@ pub mod internals {
         shutdown::shutdown_deadline,
         startup_gate::{GateAction, GatePolicy, StartupGate},
         write_batching::{BatchingStream, YieldState},
+    };
+
+    // Descriptive names for released items, whose own names cannot change.
+    pub use crate::{
+        fair_pool::{Place as Allocation, Room as FairPool},
+        response_abort::ends_with as abort_response_on_eviction,
     };
 }
 
@@ -200,17 +204,17 @@ impl Port {
                     },
                 };
 
-                // A panic in a `contained` task does not end the process.
+                // A panic in the task of a connection does not end the process.
                 let port = self.clone();
                 if let Some(connection) = self.clients.connect(address.ip()) {
-                    connections.spawn(contained(port.serve_connection(
+                    connections.spawn(contain_panics(port.serve_connection(
                         stream,
                         address,
                         connection,
                         make_service.clone(),
                     )));
                 } else if let Some(permit) = self.acquire_overflow_permit(address).await {
-                    connections.spawn(contained(port.serve_overflow(
+                    connections.spawn(contain_panics(port.serve_overflow(
                         stream,
                         address,
                         permit,

@@ -192,7 +192,10 @@ mod tests {
 
             let error = response.await.unwrap_err();
             // The GOAWAY must tell the client that its request was not processed.
-            assert!(kv_proto::was_cut_off(&error), "{error}");
+            assert!(
+                kv_proto::internals::is_unprocessed_after_goaway(&error),
+                "{error}"
+            );
             assert!(
                 error.to_string().contains("too many connections"),
                 "{error}"

@@ -6,7 +6,7 @@
 
 use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
-use kv_process::panics::contained;
+use kv_process::internals::contain_panics;
 
 use crate::fair_pool::{Place, ReservationState};
 
@@ -51,7 +51,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        // With `contained`, a panic ends only this stream, and not the process.
-        tokio::spawn(contained(run_until_evicted(stream)));
+        // A panic ends only this stream, and not the process.
+        tokio::spawn(contain_panics(run_until_evicted(stream)));
     }
 }

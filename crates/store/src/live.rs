@@ -19,7 +19,8 @@ use std::{
 
 use foldhash::fast::FixedState;
 use kv_core::{
-    Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values,
+    Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Revision, State, Values,
+    internals::AccessRequest,
 };
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{
@@ -234,7 +235,7 @@ impl LiveGeneration {
     ) -> Result<(Plan, i64), ReadError> {
         let core = self.core.read();
         let keys = KeyRange::new(&range.key, &range.range_end);
-        core.state.authorize(caller, Request::Read(keys))?;
+        core.state.authorize(caller, AccessRequest::Read(keys))?;
         Ok((core.state.plan(range)?, core.state.compacted()))
     }
 

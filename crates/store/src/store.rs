@@ -15,8 +15,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request,
-    Revision, State, Txn,
+    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Revision,
+    State, Txn, internals::AccessRequest,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -329,7 +329,11 @@ impl Store {
     ///
     /// # Errors
     /// The reason, if permission is denied.
-    pub fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<(), kv_core::Error> {
+    pub fn authorize(
+        &self,
+        caller: &Caller,
+        request: AccessRequest<'_>,
+    ) -> Result<(), kv_core::Error> {
         self.live().core.read().state.authorize(caller, request)
     }
 
@@ -407,7 +411,7 @@ impl Store {
             prefix => (Bytes::copy_from_slice(prefix), kv_core::prefix_end(prefix)),
         };
         core.state
-            .authorize(caller, Request::Read(KeyRange::new(&key, &range_end)))?;
+            .authorize(caller, AccessRequest::Read(KeyRange::new(&key, &range_end)))?;
 
         let current = core.state.revision();
         let revision = if request.revision == 0 {
@@ -464,7 +468,7 @@ impl Store {
         let (revisions, bytes) = {
             let core = live.core.read();
             core.state
-                .authorize(caller, Request::Txn(txn))
+                .authorize(caller, AccessRequest::Txn(txn))
                 .map_err(ReadError::from)?;
             plan_txn(&core.state, txn)
         };
@@ -586,7 +590,7 @@ fn read_planned_txn(
     let fetched = fetch_values(live, revisions).map_err(|fault| live.record_damage(fault))?;
 
     let core = live.core.read();
-    core.state.authorize(caller, Request::Txn(txn))?;
+    core.state.authorize(caller, AccessRequest::Txn(txn))?;
     let values = CurrentValues {
         live,
         prefetched: &fetched,

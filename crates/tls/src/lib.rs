@@ -57,7 +57,7 @@ pub use trust::Allowed;
 #[doc(hidden)]
 pub use trust::fuzz;
 
-/// For the diagnosis of nodes and balancers. Not a stable API.
+/// For the other crates of Quorate. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
@@ -68,5 +68,16 @@ pub mod internals {
             server_certificate_status,
         },
         validity::{CertificateStatus, DateProblem, Validity, unix_now_s},
+    };
+
+    // Descriptive names for released items, whose own names cannot change.
+    pub use crate::{
+        files::Flags as FlagNames, heard::heard as notify_on_first_byte,
+        secrets::hide as redact_secrets, trust::Allowed as AllowedCertificates,
+    };
+
+    #[cfg(feature = "testing")]
+    pub use crate::testing::{
+        Authority as TestCa, Pair as CertAndKey, Wanted as CertificateOptions,
     };
 }

@@ -6,7 +6,7 @@
 //! about a minute to compile, and would still lack the fields of later releases.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kv_process::{plain::plain, time};
+use kv_process::{internals::escape_controls, time};
 use serde_json::Value;
 
 use crate::{
@@ -115,8 +115,7 @@ pub fn title(value: &[u8]) -> Option<String> {
         }
     };
 
-    // `plain` escapes control characters.
-    Some(plain(truncate_chars(&title, TITLE_CHARS_MAX)))
+    Some(escape_controls(truncate_chars(&title, TITLE_CHARS_MAX)))
 }
 
 /// Renders each field as a line with its full path, so that a changed line needs no context.

@@ -2,7 +2,7 @@
 //! shown in base64.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kv_process::plain::plain;
+use kv_process::internals::escape_controls;
 
 use crate::kubernetes;
 
@@ -49,8 +49,12 @@ pub(crate) fn split_raw_value(value: &[u8]) -> Vec<String> {
 
 /// Escapes what a terminal would interpret, or would not show.
 pub(crate) fn escape_line(line: &str) -> String {
-    // `plain` escapes control characters. Tabs are kept.
-    let mut escaped = line.split('\t').map(plain).collect::<Vec<_>>().join("\t");
+    // Tabs are kept.
+    let mut escaped = line
+        .split('\t')
+        .map(escape_controls)
+        .collect::<Vec<_>>()
+        .join("\t");
     for c in INVISIBLE_CHARS.into_iter().filter(|c| line.contains(*c)) {
         escaped = escaped.replace(c, &format!("\\u{:04x}", u32::from(c)));
     }

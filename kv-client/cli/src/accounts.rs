@@ -1,12 +1,12 @@
 //! `user`, `role` and `auth`: users, roles and permissions.
 //!
-//! `plain` and `Plain` escape control characters for the terminal. `Caller::Etcdctl` means that the
-//! program was started under the name `etcdctl`, which turns some warnings off.
+//! `Caller::Etcdctl` means that the program was started under the name `etcdctl`, which turns some
+//! warnings off.
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
 use kv_process::errln;
-use kv_process::plain::{Plain, plain};
+use kv_process::internals::{EscapeControls, escape_controls};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{
@@ -195,9 +195,12 @@ impl Session {
         message: String,
     ) -> CommandResult {
         self.show(
-            OutputFormats::new(|| json::header_only(header), || plain(message) + "\n")
-                .fields(|| Fields::from_header(header))
-                .protobuf(response),
+            OutputFormats::new(
+                || json::header_only(header),
+                || escape_controls(message) + "\n",
+            )
+            .fields(|| Fields::from_header(header))
+            .protobuf(response),
         )
     }
 
@@ -309,7 +312,7 @@ impl Session {
                 _ => print(text),
             };
 
-            print_unless_json(format!("User: {}\n", Plain(user)))?;
+            print_unless_json(format!("User: {}\n", EscapeControls(user)))?;
             for role in response.roles {
                 print_unless_json("\n".to_owned())?;
                 self.role_get(role).await?;
@@ -317,8 +320,8 @@ impl Session {
             return Ok(Exit::Ok);
         }
 
-        let user = plain(user);
-        let roles: Vec<String> = response.roles.iter().map(plain).collect();
+        let user = escape_controls(user);
+        let roles: Vec<String> = response.roles.iter().map(escape_controls).collect();
         let formats = OutputFormats::new(|| user_json(&response), || user_text(&user, &roles))
             .table(|| user_table(&user, &roles))
             .protobuf(&response);
@@ -457,12 +460,17 @@ fn name_list_formats<'a>(
     OutputFormats::new(
         // A sparse object omits empty and zero fields, like Go's `omitempty`.
         move || json::sparse_object([("header", json::header(header)), (json_field, names.into())]),
-        || names.iter().map(|name| plain(name) + "\n").collect(),
+        || {
+            names
+                .iter()
+                .map(|name| escape_controls(name) + "\n")
+                .collect()
+        },
     )
     .table(move || {
         let mut table = new_table([heading]);
         for name in names {
-            table.add_row([plain(name)]);
+            table.add_row([escape_controls(name)]);
         }
         format!("{table}\n")
     })
@@ -470,7 +478,7 @@ fn name_list_formats<'a>(
 
 fn read_new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     if interactive {
-        password::prompt_for_new_password(&plain(user))
+        password::prompt_for_new_password(&escape_controls(user))
     } else {
         password::read_line()
     }
@@ -536,14 +544,16 @@ fn role_table(role: &str, response: &AuthRoleGetResponse) -> String {
     let mut table = new_table(["ROLE", "PERMISSION", "KEYS"]);
     for permission in &response.perm {
         let kind = permission.perm_type().as_str_name().to_lowercase();
-        table.add_row([role.to_owned(), kind, format_permitted_keys(permission)].map(plain));
+        table.add_row(
+            [role.to_owned(), kind, format_permitted_keys(permission)].map(escape_controls),
+        );
     }
     format!("{table}\n")
 }
 
 /// The permissions of a role, with reading and writing listed separately, as in etcdctl.
 fn role_text(role: &str, response: &AuthRoleGetResponse) -> String {
-    let mut out = format!("Role {}\n", Plain(role));
+    let mut out = format!("Role {}\n", EscapeControls(role));
     // A read-write permission appears under both headings.
     for (heading, excluded_type) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(heading);
@@ -554,7 +564,10 @@ fn role_text(role: &str, response: &AuthRoleGetResponse) -> String {
             .iter()
             .filter(|permission| permission.perm_type() != excluded_type)
         {
-            out.push_str(&format!("\t{}\n", Plain(format_permitted_keys(permission))));
+            out.push_str(&format!(
+                "\t{}\n",
+                EscapeControls(format_permitted_keys(permission))
+            ));
         }
     }
 

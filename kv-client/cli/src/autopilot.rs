@@ -1,7 +1,7 @@
 //! `cluster autopilot`: the members as the leader sees them, and the changes that it makes
 //! automatically.
 //!
-//! Names come from the cluster, so `plain` and `Plain` escape their control characters.
+//! Names come from the cluster, so their control characters are escaped.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,10 +14,8 @@ use super::{
     output::{new_table, print},
 };
 use kv_client::{Autopilot, AutopilotDecision, AutopilotMember};
-use kv_process::plain::{self, Plain, plain};
-use kv_proto::cluster::{
-    Next as PlannedChange, duration as format_duration, health as format_health,
-};
+use kv_process::internals::{EscapeControls, escape_controls, escape_json_controls};
+use kv_proto::internals::{PlannedChange, format_duration_ms, health_label};
 
 /// Commands about the cluster as a whole.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -37,7 +35,7 @@ impl Session {
         let report = self.client.autopilot().await?;
 
         match self.write_out.unwrap_or(WriteOut::Table) {
-            WriteOut::Json => print(plain::json(&report.json) + "\n")?,
+            WriteOut::Json => print(escape_json_controls(&report.json) + "\n")?,
             WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => {
                 print(format_lines(&report))?
             }
@@ -89,7 +87,7 @@ fn format_summary(report: &Autopilot) -> String {
         0 => "unreachable members are kept".to_owned(),
         after_ms => format!(
             "a member that is unreachable for {} is replaced or removed",
-            format_duration(after_ms)
+            format_duration_ms(after_ms)
         ),
     };
 
@@ -105,15 +103,15 @@ fn member_cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
         member.name.clone(),
         member.zone.clone(),
         member.role.clone(),
-        format_health(&member.health),
+        health_label(&member.health),
         // How long the member has been in that state of health.
-        format_duration(member.for_ms),
+        format_duration_ms(member.for_ms),
         member
             .next
             .as_ref()
             .map_or_else(String::new, |next| format_planned_change(report, next)),
     ]
-    .map(plain)
+    .map(escape_controls)
 }
 
 fn format_planned_change(report: &Autopilot, change: &PlannedChange) -> String {
@@ -145,8 +143,8 @@ fn format_decision(decision: &AutopilotDecision, now: SystemTime) -> String {
 
     format!(
         "{} ago: {}\n",
-        format_duration(ago.as_millis() as u64),
-        Plain(description + &error_note)
+        format_duration_ms(ago.as_millis() as u64),
+        EscapeControls(description + &error_note)
     )
 }
 

@@ -1,9 +1,10 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 //!
-//! Endpoints and errors are printed through `Plain` or `plain`, which escape control characters.
+//! Endpoints and errors are printed through `EscapeControls` or `escape_controls`, which escape
+//! control characters.
 
 use futures::future::join_all;
-use kv_process::plain::{Plain, plain};
+use kv_process::internals::{EscapeControls, escape_controls};
 use kv_proto::etcdserverpb::{AlarmRequest, HashKvResponse, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;
@@ -180,8 +181,14 @@ fn health_json(response: &HealthResponse) -> Json {
 
 fn health_line(response: &HealthResponse) -> String {
     match response.printable_result() {
-        Ok(took) => format!("{} is healthy: took = {took}\n", Plain(&response.endpoint)),
-        Err(error) => format!("{} is unhealthy: {error}\n", Plain(&response.endpoint)),
+        Ok(took) => format!(
+            "{} is healthy: took = {took}\n",
+            EscapeControls(&response.endpoint)
+        ),
+        Err(error) => format!(
+            "{} is unhealthy: {error}\n",
+            EscapeControls(&response.endpoint)
+        ),
     }
 }
 
@@ -190,7 +197,7 @@ fn health_table(responses: &[HealthResponse]) -> String {
     for response in responses {
         let (took, error) = took_and_error(response);
         let health = response.result.is_ok().to_string();
-        table.add_row([response.endpoint.clone(), health, took, error].map(plain));
+        table.add_row([response.endpoint.clone(), health, took, error].map(escape_controls));
     }
     format!("{table}\n")
 }
@@ -243,7 +250,7 @@ fn hash_cells(response: &EndpointResponse<HashKvResponse>) -> [String; 2] {
         Ok(hash_kv) => hash_kv.hash.to_string(),
         Err(NoResponse(error)) => error,
     };
-    [response.endpoint.clone(), hash].map(plain)
+    [response.endpoint.clone(), hash].map(escape_controls)
 }
 
 /// The fields of each endpoint that responded. etcdctl omits the others in this format, too.

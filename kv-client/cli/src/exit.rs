@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use kv_client::{Error, LeaseLoss};
-use kv_process::plain::plain;
+use kv_process::internals::escape_controls;
 use kv_proto::internals::ErrorCode;
 
 use crate::hints::{connection_hint, rejection_hint};
@@ -72,8 +72,8 @@ impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure {
             exit,
-            message: plain(message.into()),
-            hint: plain(hint.into()),
+            message: escape_controls(message.into()),
+            hint: escape_controls(hint.into()),
         }
     }
 

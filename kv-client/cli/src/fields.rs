@@ -4,7 +4,7 @@ use std::fmt::{Display, Write};
 use std::ops::Range;
 
 use kv_client::internals::Downgrade;
-use kv_process::plain::Plain;
+use kv_process::internals::EscapeControls;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
@@ -46,8 +46,8 @@ impl Fields {
 
     /// Adds a number or a word.
     pub(super) fn unquoted(mut self, name: &str, value: impl Display) -> Fields {
-        // `Plain` escapes control characters. Writing to a string cannot fail.
-        let _ = writeln!(self.text, "\"{name}\" : {}", Plain(value));
+        // Writing to a string cannot fail.
+        let _ = writeln!(self.text, "\"{name}\" : {}", EscapeControls(value));
         self
     }
 

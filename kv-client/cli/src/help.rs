@@ -112,7 +112,7 @@ pub fn without_empty_variables(command: Command) -> Command {
 
 /// Ignores an argument's environment variable if it is empty, and hides it if it contains a secret.
 fn sanitize_env_variable(argument: Arg) -> Arg {
-    let contains_secret = |text: &str| kv_tls::secrets::hide(text) != text;
+    let contains_secret = |text: &str| kv_tls::internals::redact_secrets(text) != text;
     match argument.get_env().and_then(std::env::var_os) {
         Some(value) if value.is_empty() => argument.env(None::<&'static str>),
         Some(value) if value.to_str().is_some_and(contains_secret) => {

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use kv_client::{internals::ZERO_KEY, prefix_end};
-use kv_process::shell;
+use kv_process::internals::shell_quote;
 use kv_proto::cluster::{Cluster, Problem};
 
 use crate::{caller::Caller, global::Global, program::NODE_PROGRAM, words};
@@ -35,7 +35,7 @@ impl HintCommandBuilder {
         let flags = endpoints_flag(global).into_iter().chain(tls_flags(global));
         HintCommandBuilder {
             // Commands at the interactive prompt have no program name.
-            program: (caller != Caller::Prompt).then(|| shell::word(program)),
+            program: (caller != Caller::Prompt).then(|| shell_quote(program)),
             flags: flags
                 .chain(login_flag(global))
                 .chain(password_file_flag(global))
@@ -132,7 +132,7 @@ fn client_arguments(command: &str) -> Option<&str> {
 fn endpoints_flag(global: &Global) -> Option<String> {
     let is_default =
         global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
-    (!is_default).then(|| format!("--endpoints={}", shell::word(global.endpoints.join(","))))
+    (!is_default).then(|| format!("--endpoints={}", shell_quote(global.endpoints.join(","))))
 }
 
 fn tls_flags(global: &Global) -> Vec<String> {
@@ -182,7 +182,7 @@ fn login_flag(global: &Global) -> Option<String> {
         Some((name, _password)) => name,
         None => user,
     };
-    Some(format!("--user={}", shell::word(name)))
+    Some(format!("--user={}", shell_quote(name)))
 }
 
 /// `None` unless the password was read from the file, which any other password overrides.
@@ -195,7 +195,7 @@ fn password_file_flag(global: &Global) -> Option<String> {
 
 /// A path as a shell word that is valid in any directory.
 pub(crate) fn shell_quote_path(path: &Path) -> String {
-    shell::word(std::path::absolute(path).as_deref().unwrap_or(path))
+    shell_quote(std::path::absolute(path).as_deref().unwrap_or(path))
 }
 
 /// The arguments that select a key or a range. They may contain `--`, so no flag can follow them.
@@ -224,7 +224,7 @@ fn shell_quote_key(key: &[u8]) -> String {
     if key.contains(&0) {
         return "KEY".to_owned();
     }
-    shell::word(OsStr::from_bytes(key))
+    shell_quote(OsStr::from_bytes(key))
 }
 
 #[cfg(test)]

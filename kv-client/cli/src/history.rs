@@ -1,14 +1,14 @@
 //! `history`: who changed keys, and when.
 //!
-//! `plain` escapes control characters in text that clients have chosen.
+//! Control characters are escaped in text that clients have chosen.
 
 use bytes::Bytes;
 use kv_client::{HistoryRequest, When};
 use kv_process::{
     errln,
-    plain::plain,
+    internals::{escape_controls, join_with_and},
     time,
-    words::{count, list},
+    words::count,
 };
 use kv_proto::{
     history::{History, Revision},
@@ -167,7 +167,11 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         let time = entry
             .unix_ms
             .map_or_else(|| "unknown".to_owned(), format_time);
-        rows.push([entry.revision.to_string(), time, plain(&entry.author)]);
+        rows.push([
+            entry.revision.to_string(),
+            time,
+            escape_controls(&entry.author),
+        ]);
     }
 
     let [revision_width, time_width, author_width] = [0, 1, 2].map(|column: usize| {
@@ -193,10 +197,9 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         } else {
             describe_counts(entry)
         };
-        let rewrite_note = entry
-            .rewrite
-            .as_ref()
-            .map_or(String::new(), |rewrite| format!(" ({})", plain(rewrite)));
+        let rewrite_note = entry.rewrite.as_ref().map_or(String::new(), |rewrite| {
+            format!(" ({})", escape_controls(rewrite))
+        });
         out += &format_row(cells, &(summary + &rewrite_note));
 
         for change in &entry.changes {
@@ -223,7 +226,7 @@ fn describe_change(change: &Change) -> String {
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
     // The letter d turns `create`, `update` and `delete` into their past tense.
-    plain(format!(
+    escape_controls(format!(
         "{}d {}{object}",
         change.action,
         text::format_listed_key(&change.key.0)
@@ -243,7 +246,7 @@ fn describe_counts(revision: &Revision) -> String {
         .filter(|(keys, _)| *keys > 0)
         .map(|(keys, verb)| format!("{verb} {}", count(*keys, "key")))
         .collect();
-    list(&phrases)
+    join_with_and(&phrases)
 }
 
 #[cfg(test)]
@@ -275,7 +278,7 @@ mod tests {
             "REVISION TIME AUTHOR CHANGE",
             &format!(
                 "12 1970-01-01T00:00:02.000Z {} from 10.0.0.9 deleted 3 keys",
-                plain("a\u{1b}da")
+                escape_controls("a\u{1b}da")
             ),
             "deleted a",
             "- base64:Gw==",

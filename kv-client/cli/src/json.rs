@@ -2,7 +2,7 @@
 //! Keys, values and other bytes are base64, IDs are decimal numbers, and most zero fields are
 //! omitted.
 
-use kv_process::plain;
+use kv_process::internals::escape_json_controls;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, StatusResponse,
@@ -167,7 +167,7 @@ pub(super) fn to_line(json: &Json) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
     let line =
         serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
-    let with_escaped_controls = plain::json(&line);
+    let with_escaped_controls = escape_json_controls(&line);
     with_escaped_controls + "\n"
 }
 

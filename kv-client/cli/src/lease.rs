@@ -5,7 +5,7 @@ pub(crate) mod prune;
 use std::time::Duration;
 
 use clap::Subcommand;
-use kv_process::{errln, numbers, plain::Plain};
+use kv_process::{errln, internals::EscapeControls, numbers};
 use kv_proto::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
     ResponseHeader,
@@ -277,8 +277,7 @@ where
                 errln!(
                     "warning: cannot renew lease {}, still trying: {}",
                     format_lease_id(id),
-                    // `Plain` escapes control characters.
-                    Plain(error)
+                    EscapeControls(error)
                 );
             }
         }

@@ -97,10 +97,9 @@ impl Session {
         let exit = result?;
         match (unlock_result, exit) {
             // The command has run, and only its own exit code says whether it was successful.
-            // `Plain` escapes control characters.
             (Err(error), Exit::Program(_)) => errln!(
                 "others may have to wait until the lease ends: {}",
-                kv_process::plain::Plain(error)
+                kv_process::internals::EscapeControls(error)
             ),
             (unlock_result, _) => unlock_result?,
         }

@@ -4,7 +4,7 @@
 //! keep their meaning and every member can be selected.
 
 use kv_client::Error;
-use kv_process::{errln, numbers};
+use kv_process::{errln, internals::parse_id};
 use kv_proto::etcdserverpb::Member;
 
 use crate::{caller::Caller, commands::Session, exit::Failure, text::format_id};
@@ -24,7 +24,7 @@ pub(crate) enum MemberRef {
 
 impl MemberRef {
     pub(crate) fn parse(text: &str) -> Result<MemberRef, &'static str> {
-        match numbers::id(text) {
+        match parse_id(text) {
             Some(id) if format_id(id) == text || text.len() >= ID_DIGITS => {
                 Ok(MemberRef::Number(id))
             }
@@ -40,7 +40,7 @@ impl Session {
     pub(crate) async fn resolve_member_id(&self, member: &MemberRef) -> Result<u64, Failure> {
         let (id, name) = match member {
             MemberRef::Number(id) => (Some(*id), format_id(*id)),
-            MemberRef::Text(text) => (numbers::id(text), text.clone()),
+            MemberRef::Text(text) => (parse_id(text), text.clone()),
         };
 
         // When started under the name `etcdctl`, the program accepts only IDs, as etcdctl does.

@@ -1,7 +1,11 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use kv_process::{errln, numbers, plain::Plain, settings, shell};
+use kv_process::{
+    errln,
+    internals::{EscapeControls, parse_id, shell_quote, trim_and_unquote},
+    numbers, shell,
+};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest,
@@ -173,7 +177,7 @@ pub enum AlarmCommand {
 
 /// Reads a member ID in any form of [`numbers::id`].
 pub(super) fn parse_member(text: &str) -> Result<u64, String> {
-    numbers::id(text)
+    parse_id(text)
         .ok_or_else(|| "expected a member ID in hexadecimal, such as 8e9e05c52164694d".to_owned())
 }
 
@@ -318,7 +322,7 @@ impl Session {
             ));
         }
 
-        let trimmed_name = settings::clean(name);
+        let trimmed_name = trim_and_unquote(name);
         if trimmed_name != name {
             errln!(
                 "warning: a node removes the spaces and quotes around its name, so this one will be called {trimmed_name:?}"
@@ -438,17 +442,16 @@ impl Session {
     pub(super) async fn defrag(&self, args: EndpointArgs) -> CommandResult {
         let mut last_error = None;
         for endpoint in self.defrag_endpoints(args).await? {
-            // `Plain` escapes terminal control characters.
             match self.client.defragment(&endpoint).await {
                 Ok(_) => print(format!(
                     "Finished defragmenting etcd member[{}]\n",
-                    Plain(endpoint)
+                    EscapeControls(endpoint)
                 ))?,
                 Err(error) => {
                     errln!(
                         "Failed to defragment etcd member[{}] ({})",
-                        Plain(endpoint),
-                        Plain(&error)
+                        EscapeControls(endpoint),
+                        EscapeControls(&error)
                     );
                     last_error = Some(error);
                 }
@@ -625,7 +628,7 @@ fn format_variable(name: &str, value: &str) -> String {
     let is_special_in_double_quotes = |c: char| "\"$`\\!".contains(c);
     // `is_hidden` matches control characters and unusual whitespace.
     if value.contains(|c| shell::is_hidden(c) || is_special_in_double_quotes(c)) {
-        format!("{name}={}\n", shell::word(value))
+        format!("{name}={}\n", shell_quote(value))
     } else {
         format!("{name}=\"{value}\"\n")
     }

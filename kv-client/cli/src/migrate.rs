@@ -6,7 +6,7 @@
 //! `--cutover` makes etcd reject writes, copies the last ones, and only then promotes the standby.
 //! The two clusters therefore never accept writes at the same time.
 //!
-//! Errors and endpoints are printed through `Plain`, which escapes control characters.
+//! Errors and endpoints are printed through `EscapeControls`, which escapes control characters.
 
 mod source;
 
@@ -24,7 +24,7 @@ use kv_core::{
     AuthMetadata, Copied as StandbyBatch, MetadataEntry, Parts as RecordBatcher, Record, Revision,
     StandbyChange,
 };
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, internals::EscapeControls};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest, internals::ErrorCode};
 
 use self::source::{AuthStatus, SourceCluster, event_to_record};
@@ -393,10 +393,10 @@ impl Migration {
                     }
                 }
                 WatchItem::Interrupted { reason } => {
-                    errln!("Connection to etcd lost: {}", Plain(reason))
+                    errln!("Connection to etcd lost: {}", EscapeControls(reason))
                 }
                 WatchItem::Resumed { endpoint, .. } => {
-                    errln!("Following etcd again at {}", Plain(endpoint))
+                    errln!("Following etcd again at {}", EscapeControls(endpoint))
                 }
                 _ => {}
             }
@@ -542,7 +542,7 @@ impl Migration {
             errln!(
                 "Waiting for the new cluster: {}. Do not disarm etcd's alarms, unless you have stopped all nodes of the \
                  new cluster and will never start them again.",
-                Plain(error)
+                EscapeControls(error)
             );
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -602,7 +602,7 @@ impl Migration {
                     ));
                 }
                 Err(error) if is_retryable(&error) => {
-                    errln!("Waiting for the new cluster: {}", Plain(error))
+                    errln!("Waiting for the new cluster: {}", EscapeControls(error))
                 }
                 Err(error) => return Err(new_cluster_failure(error)),
             }

@@ -1,12 +1,13 @@
 //! Responses as lines and as tables.
 //!
-//! Text from servers passes through `plain` or `Plain`, which escape control characters. Keys and
-//! values are printed in the selected `Notation`: as text, or in hexadecimal with `--hex`.
+//! Text from servers passes through `escape_controls` or `EscapeControls`, which escape control
+//! characters. Keys and values are printed in the selected `Notation`: as text, or in hexadecimal
+//! with `--hex`.
 
 use std::io::IsTerminal;
 
 use comfy_table::{ContentArrangement, Table, presets};
-use kv_process::plain::{Plain, plain};
+use kv_process::internals::{EscapeControls, escape_controls};
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseOp, StatusResponse,
@@ -165,7 +166,7 @@ fn format_response_op(op: &ResponseOp, view: RangeView, notation: Notation) -> S
 
 /// Why an endpoint did not respond, as it is printed next to the endpoint's name.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", Plain(.0))]
+#[error("{}", EscapeControls(.0))]
 pub(super) struct NoResponse(pub(super) String);
 
 /// The name of an endpoint, with its response or the reason why there is none.
@@ -195,7 +196,7 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
         Err(error) => {
             let mut cells: [String; 10] = std::array::from_fn(|_| String::new());
             let [endpoint_cell, .., errors_cell] = &mut cells;
-            *endpoint_cell = plain(endpoint);
+            *endpoint_cell = escape_controls(endpoint);
             *errors_cell = error.to_string();
             return cells;
         }
@@ -223,7 +224,7 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
         response.raft_applied_index.to_string(),
         errors.join("; "),
     ]
-    .map(plain)
+    .map(escape_controls)
 }
 
 fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
@@ -242,7 +243,7 @@ fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
             member.client_ur_ls.join(","),
             member.is_learner.to_string(),
         ]
-        .map(plain)
+        .map(escape_controls)
     })
 }
 
@@ -276,7 +277,7 @@ pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
     let text_to_escape = str::from_utf8(out.as_ref())
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
-    let escaped = text_to_escape.map(kv_process::plain::json);
+    let escaped = text_to_escape.map(kv_process::internals::escape_json_controls);
     let bytes = escaped.as_ref().map_or(out.as_ref(), String::as_bytes);
 
     kv_process::output::print(bytes).map_err(|error| {

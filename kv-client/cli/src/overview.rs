@@ -11,13 +11,18 @@ mod survey;
 
 use kv_client::Error;
 use kv_client::internals::{ClusterReport, cluster_report};
-use kv_process::{errln, plain};
-use kv_proto::cluster::{
-    Cluster, Member, Node, Problem, duration as format_duration, health as health_label,
+use kv_process::{
+    errln,
+    internals::{EscapeControls, escape_controls, escape_json_controls},
 };
-use kv_proto::copies::{Archive, Copies, Standby};
 use kv_proto::diagnosis::Finding;
-use kv_proto::internals::balancers::BalancerStatus;
+use kv_proto::{
+    cluster::{Cluster, Member, Problem},
+    copies::{Archive, Copies},
+    internals::{
+        NodeReport, StandbyStatus, balancers::BalancerStatus, format_duration_ms, health_label,
+    },
+};
 use serde_json::json;
 use tonic::Code;
 
@@ -266,20 +271,23 @@ fn format_json(
     }
 
     report["problems"] = json!(findings);
-    plain::json(&format!("{report}\n"))
+    escape_json_controls(&format!("{report}\n"))
 }
 
 /// A line each for the archive and the standby, if there are any.
 fn format_archive_and_standby(copies: &Copies) -> String {
     let descriptions = [
         ("Archive", copies.archive.as_ref().map(Archive::in_words)),
-        ("Standby", copies.standby.as_ref().map(Standby::in_words)),
+        (
+            "Standby",
+            copies.standby.as_ref().map(StandbyStatus::in_words),
+        ),
     ];
 
     let mut lines = String::new();
     for (title, text) in descriptions {
         if let Some(text) = text {
-            lines += &format!("{title}: {}\n", plain::Plain(text));
+            lines += &format!("{title}: {}\n", EscapeControls(text));
         }
     }
 
@@ -370,7 +378,7 @@ fn format_finding(finding: &Finding) -> String {
 
     let lines = lines
         .iter()
-        .map(|line| plain::plain(line.trim_end()) + "\n");
+        .map(|line| escape_controls(line.trim_end()) + "\n");
     format!("\n{}", lines.collect::<String>())
 }
 
@@ -410,23 +418,24 @@ fn format_health(member: &Member) -> String {
     let health = health_label(&member.health);
     match member.silent_for_ms {
         Some(ms) if member.silent_for_at_least => {
-            format!("{health} for over {}", format_duration(ms))
+            format!("{health} for over {}", format_duration_ms(ms))
         }
-        Some(ms) => format!("{health} for {}", format_duration(ms)),
+        Some(ms) => format!("{health} for {}", format_duration_ms(ms)),
         None => health,
     }
 }
 
 /// The status that a member has reported about itself, unless it is stale.
-pub(super) fn fresh_node_status(member: &Member) -> Option<&Node> {
+pub(super) fn fresh_node_status(member: &Member) -> Option<&NodeReport> {
     let is_stale =
         member.health == "silent" || member.age_ms.is_some_and(|age| age > STALE_AFTER_MS);
     if is_stale { None } else { member.node.as_ref() }
 }
 
 fn member_cells(member: &Member) -> [String; 8] {
-    let node_cell =
-        |value: fn(&Node) -> String| fresh_node_status(member).map_or_else(String::new, value);
+    let node_cell = |value: fn(&NodeReport) -> String| {
+        fresh_node_status(member).map_or_else(String::new, value)
+    };
     [
         member_name(member).to_owned(),
         member.role.clone(),
@@ -434,7 +443,7 @@ fn member_cells(member: &Member) -> [String; 8] {
         member.lag.map_or_else(String::new, |lag| lag.to_string()),
         node_cell(|node| node.keys.to_string()),
         node_cell(|node| crate::text::format_binary_size(node.db_bytes)),
-        node_cell(|node| format_duration(node.uptime_ms)),
+        node_cell(|node| format_duration_ms(node.uptime_ms)),
         node_cell(|node| node.version.clone()),
     ]
 }

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_backup::{Backup, internals::BackupOrigin};
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, internals::EscapeControls};
 
 use super::{archive::ReadFlags, commands::CommandResult, exit::Failure, global::Global};
 use files::{append_extension, rename_durably};
@@ -104,8 +104,7 @@ pub(super) async fn open_decoded_backup(
 /// Tells the user if a backup is incomplete, or may be behind its cluster.
 fn print_origin_warning(origin: &BackupOrigin) {
     if let Some(warning) = origin.warning() {
-        // `Plain` escapes control characters.
-        errln!("warning: {}", Plain(warning));
+        errln!("warning: {}", EscapeControls(warning));
     }
 }
 

@@ -1,7 +1,5 @@
 //! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and
 //! reports the result.
-//!
-//! `Plain` escapes control characters in text from servers.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +8,11 @@ use kv_core::{
     StandbyChange,
     internals::{Epoch, Promotion},
 };
-use kv_process::{errln, plain::Plain, time};
+use kv_process::{errln, internals::EscapeControls, time};
 use kv_proto::{
-    cluster::{Standby as ReplicationState, duration as format_duration},
-    copies::{Standby as StandbyReport, StandbyState},
+    cluster::Standby as ReplicationState,
+    copies::StandbyState,
+    internals::{StandbyStatus, format_duration_ms},
 };
 
 use crate::{
@@ -147,7 +146,10 @@ impl Session {
         if let Ok(Some(report)) = report
             && let Some(reason) = report.forced_because
         {
-            errln!("It could not copy any more writes: {}", Plain(reason));
+            errln!(
+                "It could not copy any more writes: {}",
+                EscapeControls(reason)
+            );
         }
         Ok(Exit::Ok)
     }
@@ -180,7 +182,7 @@ impl Session {
                     .map(describe_progress)
                     .filter(|line| *line != last_line)
                 {
-                    errln!("  {}", Plain(&line));
+                    errln!("  {}", EscapeControls(&line));
                     last_line = line;
                 }
             }
@@ -189,7 +191,7 @@ impl Session {
     }
 
     /// The leader's report on the standby, or `None` if it has none.
-    async fn fetch_standby_report(&self) -> Result<Option<StandbyReport>, Failure> {
+    async fn fetch_standby_report(&self) -> Result<Option<StandbyStatus>, Failure> {
         let (_cluster, archive_and_standby) = self.client.cluster_with_copies().await?;
         Ok(archive_and_standby.standby)
     }
@@ -198,8 +200,8 @@ impl Session {
     /// polls is reached. Returns the last report in either case, or `None` if the leader has none.
     async fn poll_standby_report(
         &self,
-        is_expected: impl Fn(&StandbyReport) -> bool,
-    ) -> Result<Option<StandbyReport>, Failure> {
+        is_expected: impl Fn(&StandbyStatus) -> bool,
+    ) -> Result<Option<StandbyStatus>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_POLLS_MAX {
             report = self.fetch_standby_report().await?;
@@ -240,18 +242,18 @@ impl Session {
 
         Ok(Failure::new(
             Exit::Other,
-            format!("not promoted: {}", Plain(reason)),
+            format!("not promoted: {}", EscapeControls(reason)),
             hint,
         ))
     }
 }
 
-fn is_standby(report: &StandbyReport) -> bool {
+fn is_standby(report: &StandbyStatus) -> bool {
     report.state() != Some(StandbyState::Primary)
 }
 
 /// One line about how much the standby has copied so far.
-fn describe_progress(report: &StandbyReport) -> String {
+fn describe_progress(report: &StandbyStatus) -> String {
     let target_note = report
         .source_revision
         .filter(|source| *source > report.revision)
@@ -274,7 +276,7 @@ fn describe_progress(report: &StandbyReport) -> String {
 }
 
 /// What a forced promotion would lose.
-fn describe_data_loss(report: &StandbyReport) -> String {
+fn describe_data_loss(report: &StandbyStatus) -> String {
     let lag_note = match report
         .source_revision
         .map_or(0, |source| source - report.revision)
@@ -293,7 +295,7 @@ fn describe_data_loss(report: &StandbyReport) -> String {
         Some(unix_ms) => format!(
             ". This cluster was last in sync with its source at {}, {} ago",
             time::local(unix_ms),
-            format_duration(report.lag_ms)
+            format_duration_ms(report.lag_ms)
         ),
         None => String::new(),
     };

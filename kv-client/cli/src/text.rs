@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kv_process::plain::plain as escape_controls;
+use kv_process::internals::escape_controls;
 use kv_proto::cluster::Cluster;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! How a value has changed, for `history --diff` and previews.
 
-use kv_process::plain::plain as escape_controls;
+use kv_process::internals::escape_controls;
 use kv_proto::rewrite::{Change, Data};
 
 /// A line diff of the old and new value, with each line prefixed by `indent`.

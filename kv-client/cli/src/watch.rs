@@ -163,8 +163,7 @@ impl Session {
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     errln!(
                         "watch interrupted: {}; resuming as soon as a server is available",
-                        // `Plain` escapes control characters.
-                        kv_process::plain::Plain(reason)
+                        kv_process::internals::EscapeControls(reason)
                     );
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {

@@ -272,7 +272,7 @@ fn describe_author(
 /// ask.
 async fn revisions_around(session: &Session, when: When) -> Result<Around, Problem> {
     session
-        .authorize_action("revision", kv_core::Request::User)
+        .authorize_action("revision", kv_core::internals::AccessRequest::User)
         .await?;
 
     let now_ms = session.node().unix_ms();
@@ -366,7 +366,7 @@ async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Resul
     }
 
     session
-        .authorize_action("revision", kv_core::Request::User)
+        .authorize_action("revision", kv_core::internals::AccessRequest::User)
         .await?;
     session.read_barrier().await?;
     // A watch may begin with the next revision.

@@ -9,7 +9,10 @@ mod yaml;
 use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
 
 use clap::{Arg, ArgAction, Command};
-use kv_process::settings::{self, clean as trim_and_unquote, path as choose_raw_or_trimmed_path};
+use kv_process::{
+    internals::{choose_raw_or_trimmed_path, trim_and_unquote},
+    settings,
+};
 
 /// Flags that etcd does not have. A configuration file does not replace them, and they have no
 /// `ETCD_…` variables.

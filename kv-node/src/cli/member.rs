@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_process::settings::{clean as trim_and_unquote, doubts as trailing_text_warning};
+use kv_process::{internals::trim_and_unquote, settings::doubts as trailing_text_warning};
 use kv_tls::address::Address;
 
 use super::{Args, ClusterState, ConfigError, persisted, similar_dirs};

@@ -7,8 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_process::settings::{
-    clean as trim_and_unquote, has_contents, path as choose_raw_or_trimmed_path,
+use kv_process::{
+    internals::{choose_raw_or_trimmed_path, trim_and_unquote},
+    settings::has_contents,
 };
 
 use super::{ConfigError, persisted::DATA_DIR_EXTENSION};

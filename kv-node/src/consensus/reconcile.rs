@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use kv_proto::peer::FetchSnapshotRequest;
 use kv_store::{SnapshotError, SnapshotHeader, Store};
 use kv_wal::Wal;
@@ -115,7 +115,7 @@ pub(crate) async fn install_snapshot_from_any_peer(
             Ok(()) => return true,
             Err(error) => tracing::warn!(
                 peer = member.name,
-                error = with_causes(&error),
+                error = format_with_causes(&error),
                 "no snapshot from this peer"
             ),
         }

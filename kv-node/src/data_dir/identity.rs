@@ -16,7 +16,7 @@ use std::{
 };
 
 use kv_backup::{RESTORE_FILE, internals::PendingRestore};
-use kv_process::private::shut as deny_other_users;
+use kv_process::internals::deny_other_users;
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -197,7 +197,7 @@ pub enum DirError {
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
          quorate snapshot restore {quoted_path} --data-dir NEW-DIR --skip-revisions (all members of a cluster must restore the same copy)",
-        quoted_path = kv_process::shell::word(.0)
+        quoted_path = kv_process::internals::shell_quote(.0)
     )]
     Etcd(PathBuf),
     /// `snapshot restore` or `recover` has not finished filling the directory.

@@ -13,7 +13,7 @@ use kv_core::{
     Changes, Position, StandbyChange,
     internals::{Role, role},
 };
-use kv_process::panics::contained;
+use kv_process::internals::contain_panics;
 use kv_proto::copies::Copies;
 use kv_store::{HistoryError, Store, internals::retained};
 use parking_lot::{Mutex, MutexGuard};
@@ -211,8 +211,8 @@ impl LastFailure {
         operation: &str,
         task: impl Fn() -> F,
     ) {
-        // Outside `contained`, a panic ends the process.
-        while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
+        // Outside `contain_panics`, a panic ends the process.
+        while contain_panics(AssertUnwindSafe(Box::pin(task())).catch_unwind())
             .await
             .is_err()
         {

@@ -7,11 +7,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_process::{plain::plain, words::count};
+use kv_process::{internals::escape_controls, words::count};
 use kv_proto::{
-    cluster::duration as format_duration,
     diagnosis::Finding,
-    internals::balancers::{Balancer, BalancerStatus, Health, Site, SiteState},
+    internals::{
+        balancers::{Balancer, BalancerStatus, Health, Site, SiteState},
+        format_duration_ms,
+    },
 };
 
 use super::{merge::PollResults, units::millis};
@@ -153,7 +155,7 @@ fn check_sites(balancers: &[Balancer]) -> Vec<Finding> {
 /// closes a site.
 fn check_balancer(balancer: &Balancer, all: &[Balancer]) -> Option<Finding> {
     let name = name(balancer);
-    let age = format_duration(balancer.age_ms);
+    let age = format_duration_ms(balancer.age_ms);
     let site = balancer.report.site.as_ref();
     let had_site = site.is_some_and(|site| site.state != SiteState::Waiting);
     let closes_site = had_site && !has_substitute(balancer, all);
@@ -180,7 +182,7 @@ fn check_balancer(balancer: &Balancer, all: &[Balancer]) -> Option<Finding> {
 }
 
 fn name(balancer: &Balancer) -> String {
-    plain(balancer.report.name())
+    escape_controls(balancer.report.name())
 }
 
 fn new_finding(code: &str, severity: &str, text: String, fix: &str) -> Finding {

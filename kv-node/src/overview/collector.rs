@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Durat
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_process::panics;
+use kv_process::internals::contain_panics;
 use kv_proto::{cluster::Busy, usage::Usage};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -155,8 +155,8 @@ impl Overview {
                 let stopping = overview.0.node.shutdown_token();
                 while overview.should_keep_collecting() {
                     // A panic while building a report must not stop the node.
-                    let reporting = AssertUnwindSafe(panics::contained(overview.collect_reports()))
-                        .catch_unwind();
+                    let reporting =
+                        AssertUnwindSafe(contain_panics(overview.collect_reports())).catch_unwind();
                     tokio::select! {
                         result = reporting => match result {
                             // There are no subscribers. The next one may already have started

@@ -7,7 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::{Log, Node as NodeReport, Term};
+use kv_proto::{
+    cluster::{Log, Term},
+    internals::NodeReport,
+};
 use kv_serve::Clients;
 use kv_store::{Store, internals::skipped};
 use kv_tls::internals::next_client_expiry;

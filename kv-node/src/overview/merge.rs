@@ -6,8 +6,9 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use kv_process::words::count;
 use kv_proto::{
-    cluster::{Alarm, Cluster, Event, Load, Member, Next},
+    cluster::{Alarm, Cluster, Event, Load, Member},
     copies::Copies,
+    internals::PlannedChange,
 };
 
 use super::{
@@ -488,7 +489,7 @@ fn load_between(current: &StateResponse, previous: &StateResponse) -> Option<Loa
 }
 
 /// What autopilot does next with a member.
-fn describe_next_action(report: &AutopilotReport, next: &Next) -> String {
+fn describe_next_action(report: &AutopilotReport, next: &PlannedChange) -> String {
     let replacement_id = next.by.as_ref();
     let replacement = report
         .members

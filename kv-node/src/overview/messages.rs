@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use kv_proto::{
-    cluster::{Event, Node as NodeReport},
-    internals::balancers::Balancer,
+    cluster::Event,
+    internals::{NodeReport, balancers::Balancer},
     usage::Usage,
 };
 use serde::{Deserialize, Serialize};

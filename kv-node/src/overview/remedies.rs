@@ -5,7 +5,7 @@
 //! compaction only together with its effect.
 
 use kv_core::internals::{KeyUsage, Quota};
-use kv_process::shell;
+use kv_process::{internals::shell_quote, shell};
 
 /// Follows any mention of a compaction that has no revision.
 pub(crate) const COMPACTION_EFFECT: &str = "permanently discards the old values of all keys, so \
@@ -21,7 +21,7 @@ pub(crate) fn pasteable_argument(name: &[u8]) -> Option<String> {
         || name.contains(" && ")
         || name.contains(char::REPLACEMENT_CHARACTER)
         || name.contains(shell::is_hidden);
-    (!is_unusable).then(|| shell::word(&*name))
+    (!is_unusable).then(|| shell_quote(&*name))
 }
 
 /// The command that gives a quota twice the room of `needed`, and lowers no limit. It repeats both

@@ -1,6 +1,6 @@
 //! Metrics of the archive and of a standby. The gauges are 0 on a node that does not lead.
 
-use kv_proto::copies::{Archive as ArchiveStatus, Standby as StandbyStatus};
+use kv_proto::{copies::Archive as ArchiveStatus, internals::StandbyStatus};
 use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
 
 const ARCHIVE_LAG: &str = "quorate_archive_lag_seconds";

@@ -85,7 +85,7 @@ async fn run_until_failure(launcher: &Launcher, index: usize) -> String {
     settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS;
     let run = kv_node::internals::run(settings, launcher.env(index), std::future::pending());
     let result = tokio::time::timeout(TEST_TIMEOUT, Box::pin(run)).await;
-    with_causes(&result.expect("the node stops").unwrap_err())
+    format_with_causes(&result.expect("the node stops").unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]

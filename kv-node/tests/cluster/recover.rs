@@ -25,7 +25,7 @@ fn recover_args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -
 }
 
 fn recover_error(args: &Args) -> String {
-    with_causes(&run_recover(args).unwrap_err())
+    format_with_causes(&run_recover(args).unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 //! node to the formats and features of an older release.
 
 use kv_node::internals::{self, Formats};
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use kv_store::internals::format as store_format;
 
 use crate::common::{
@@ -163,7 +163,7 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     launcher.flags[2] = compatibility_flags;
     let settings = launcher.settings(2);
     let result = internals::run(settings.clone(), settings.env(), std::future::pending()).await;
-    let message = with_causes(&result.unwrap_err());
+    let message = format_with_causes(&result.unwrap_err());
     assert!(
         message.contains("which release 0.1.1 cannot open"),
         "{message}"

@@ -9,7 +9,7 @@ use kv_node::{
     Env, Node, ProposeError, ReadBarrierError, Running,
     internals::{self, Settings},
 };
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use tokio::time::Instant;
 
 use super::{Machine, POLL_INTERVAL, TEST_TIMEOUT, static_bootstrap, wait_until};
@@ -44,7 +44,7 @@ pub(crate) fn start_with_env(
 /// Runs a node that must end with an error, and returns the message with its causes.
 pub(crate) async fn run_until_error(settings: impl Into<Settings>) -> String {
     let run = internals::run(settings.into(), Env::real(), std::future::pending());
-    with_causes(&Box::pin(run).await.unwrap_err())
+    format_with_causes(&Box::pin(run).await.unwrap_err())
 }
 
 impl TestNode {

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_tls::{Alpn, Heard as FirstReadObserver, Stream, heard as observe_first_read};
+use kv_tls::{Alpn, Heard as FirstReadObserver, Stream, internals::notify_on_first_byte};
 use tokio::time::timeout_at;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
@@ -237,7 +237,7 @@ impl Probe {
             .map_err(CheckError::Tls)?;
 
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
-        let (stream, first_read) = observe_first_read(stream);
+        let (stream, first_read) = notify_on_first_byte(stream);
         let result = if is_http1 {
             self.send_http1(stream).await
         } else {

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use kv_tls::{Allowed, ClientFiles, ClientTls, Flags, TlsError};
+use kv_tls::{
+    ClientFiles, ClientTls, TlsError,
+    internals::{AllowedCertificates, FlagNames},
+};
 
 use crate::check;
 use crate::services::ParsedAnnouncement;
@@ -57,12 +60,12 @@ impl Probe {
         let files = ClientFiles {
             ca: args.backend_cacert,
             // Any name in a trusted certificate is accepted.
-            allowed: Allowed::default(),
+            allowed: AllowedCertificates::default(),
             cert: args.backend_cert,
             key: args.backend_key,
             insecure_skip_verify: false,
             // The names of the flags, for error messages.
-            flags: Flags {
+            flags: FlagNames {
                 cert: "--backend-cert",
                 key: "--backend-key",
                 ca: "--backend-cacert",

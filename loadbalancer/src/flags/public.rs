@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, FromArgMatches};
-use kv_tls::{Flags, ServerFiles, ServerTls, TlsError};
+use kv_tls::{ServerFiles, ServerTls, TlsError, internals::FlagNames};
 
 use crate::flags::args::Args;
 
@@ -19,7 +19,7 @@ const PUBLIC_REQUESTS_PER_CLIENT: usize = 256;
 const HEADING: &str = "Public site";
 
 /// The names of the flags, for error messages. Visitors never present a certificate.
-const SITE_TLS_FLAGS: Flags = Flags {
+const SITE_TLS_FLAGS: FlagNames = FlagNames {
     cert: "--site-cert-file",
     key: "--site-key-file",
     ca: "",

@@ -5,21 +5,21 @@
 use std::path::PathBuf;
 
 use kv_tls::{
-    Allowed, ClientFiles, ClientTls, Flags, RevocationFile, ServerFiles, ServerName, ServerTls,
-    TlsError,
+    ClientFiles, ClientTls, RevocationFile, ServerFiles, ServerName, ServerTls, TlsError,
+    internals::{AllowedCertificates, FlagNames},
 };
 
 use crate::upstream::seed::Seed;
 
 /// The names of the flags, for error messages.
-const BACKEND_FLAGS: Flags = Flags {
+const BACKEND_FLAGS: FlagNames = FlagNames {
     cert: "--backend-cert",
     key: "--backend-key",
     ca: "--backend-cacert",
     // Only listeners have such a flag.
     client_auth: "",
 };
-const LISTENER_FLAGS: Flags = Flags {
+const LISTENER_FLAGS: FlagNames = FlagNames {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
@@ -79,8 +79,8 @@ fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
 
 impl ClientRestrictions {
     /// Fails without a CA: no certificates are requested then, so every client would be accepted.
-    fn into_allowed_clients(self, has_ca: bool) -> Result<Allowed, TlsError> {
-        let allowed = Allowed {
+    fn into_allowed_clients(self, has_ca: bool) -> Result<AllowedCertificates, TlsError> {
+        let allowed = AllowedCertificates {
             common_names: Vec::new(),
             hosts: self
                 .client_cert_allowed_hostname
@@ -128,7 +128,7 @@ impl TlsArgs {
 
         let files = ClientFiles {
             ca: self.backend_cacert.clone(),
-            allowed: Allowed::default(),
+            allowed: AllowedCertificates::default(),
             cert: self.backend_cert.clone(),
             key: self.backend_key.clone(),
             insecure_skip_verify: false,

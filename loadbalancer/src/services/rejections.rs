@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_process::plain::{Plain, plain};
+use kv_process::internals::{EscapeControls, escape_controls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -195,8 +195,7 @@ impl Drop for Rejection {
 
 fn log_rejection(cause: &RejectionCause, subject: &str) {
     let service = cause.service.as_deref();
-    // `Plain` escapes control characters.
-    let reason = Plain(&cause.reason);
+    let reason = EscapeControls(&cause.reason);
     match cause.part {
         RejectedPart::Key => tracing::warn!(service, key = subject, "key ignored: {reason}"),
         RejectedPart::Address => {
@@ -210,7 +209,7 @@ fn log_rejection(cause: &RejectionCause, subject: &str) {
 /// Escapes control characters, and cuts out the middle of a long text. The end is kept, because
 /// errors quote the input first and give the reason last.
 fn escape_and_shorten(text: impl Display) -> String {
-    let text = plain(text);
+    let text = escape_controls(text);
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
         return text;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::duration as format_duration_ms;
+use kv_proto::internals::format_duration_ms;
 use kv_tls::internals::{
     DateProblem, Validity, client_certificate_status, log_server_expiry, next_client_expiry,
     server_certificate_status, unix_now_s,

@@ -18,7 +18,7 @@ use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 use kv_serve::internals::BatchingStream;
-use kv_tls::{Alpn, heard as notify_on_first_byte};
+use kv_tls::{Alpn, internals::notify_on_first_byte};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
-use kv_tls::{Flags, ServerFiles, ServerTls};
+use kv_tls::{
+    ServerFiles, ServerTls,
+    internals::{CertAndKey, CertificateOptions, FlagNames, TestCa},
+};
 use loadbalancer::cli::Options;
 use loadbalancer::{AccessLog, Balancer, Config, Format, Kind};
 
@@ -152,7 +154,7 @@ async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
 async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let dir = tempfile::tempdir().unwrap();
     let CertAndKey { cert, key } =
-        TestCa::new(dir.path(), "ca").issue("balancer", CertOptions::default());
+        TestCa::new(dir.path(), "ca").issue("balancer", CertificateOptions::default());
     let files = ServerFiles {
         cert,
         key,
@@ -160,7 +162,7 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
         allowed: Default::default(),
         protocols: Default::default(),
         // The names that error messages use for these files.
-        flags: Flags {
+        flags: FlagNames {
             cert: "--cert",
             key: "--key",
             ca: "--ca",

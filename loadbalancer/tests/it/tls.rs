@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
 use kv_tls::{
-    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls,
+    Alpn, ClientFiles, ClientTls, Connector, Protocols, ServerFiles, ServerTls,
+    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
 };
 use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,7 +20,7 @@ use crate::support::{Fixture, GRPC_OK, TIMEOUT, TestBackend, full_body, get_requ
 /// The port of a seed whose URL has none.
 const DEFAULT_PORT: u16 = 1;
 /// The names of flags in error messages.
-const FLAGS: Flags = Flags {
+const FLAGS: FlagNames = FlagNames {
     cert: "--cert",
     key: "--key",
     ca: "--ca",
@@ -33,7 +33,7 @@ fn server_tls(CertAndKey { cert, key }: CertAndKey, trusted_ca: Option<PathBuf>)
         cert,
         key,
         trusted_ca,
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         protocols: Protocols::default(),
         flags: FLAGS,
     })
@@ -44,7 +44,7 @@ fn server_tls(CertAndKey { cert, key }: CertAndKey, trusted_ca: Option<PathBuf>)
 fn client_tls(ca: &TestCa, client_cert: Option<CertAndKey>) -> ClientTls {
     let files = ClientFiles {
         ca: Some(ca.cert()),
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         cert: client_cert.as_ref().map(|pair| pair.cert.clone()),
         key: client_cert.map(|pair| pair.key),
         insecure_skip_verify: false,
@@ -81,19 +81,19 @@ async fn certificates_of_backends_must_match_their_names() {
     let ca = TestCa::new(dir.path(), "ca");
     let matching_cert = ca.issue(
         "good",
-        CertOptions {
+        CertificateOptions {
             host: Some("nodes"),
-            ..CertOptions::default()
+            ..CertificateOptions::default()
         },
     );
     let mismatched_cert = ca.issue(
         "other",
-        CertOptions {
+        CertificateOptions {
             host: Some("elsewhere"),
-            ..CertOptions::default()
+            ..CertificateOptions::default()
         },
     );
-    let balancer_cert = ca.issue("balancer", CertOptions::default());
+    let balancer_cert = ca.issue("balancer", CertificateOptions::default());
 
     let backend = TestBackend::echo("a").await;
     let wrong_host = TestBackend::echo("b").await;
@@ -148,7 +148,7 @@ async fn tls_listener_serves_https_and_redirects_plain_http() {
     .await;
 
     let mut config = test_config();
-    let tls = server_tls(ca.issue("balancer", CertOptions::default()), None);
+    let tls = server_tls(ca.issue("balancer", CertificateOptions::default()), None);
     config.web.as_mut().unwrap().tls = Some(tls);
     let fixture = Fixture::start(config).await;
     fixture.resolver.set("apps", [backend.addr]);
@@ -210,7 +210,7 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     })
     .await;
 
-    let tls = server_tls(ca.issue("server", CertOptions::default()), None);
+    let tls = server_tls(ca.issue("server", CertificateOptions::default()), None);
     let mut config = test_config();
     config.backend_tls = Some(client_tls(&ca, None));
     let web = config.web.as_mut().unwrap();
@@ -252,9 +252,9 @@ fn a_backend_certificate_must_not_name_a_user() {
     let ca = TestCa::new(dir.path(), "ca");
     let pair = ca.issue(
         "root",
-        CertOptions {
+        CertificateOptions {
             common_name: "root",
-            ..CertOptions::default()
+            ..CertificateOptions::default()
         },
     );
     let args = loadbalancer::TlsArgs {

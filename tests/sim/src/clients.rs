@@ -4,8 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate_checkers::history::{
-    Answer, Compare, Keys, Op, Outcome, Record, Reply, Request, Test, Txn,
+use quorate_checkers::{
+    history::{Answer, Compare, Keys, Op, Outcome, Record, Reply, Request, Txn},
+    internals::RecordedCondition,
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -238,8 +239,8 @@ impl Client {
     fn draw_txn(&mut self, key: String) -> Request {
         let other_key = self.random_key();
         let condition = match self.recent_value(&key) {
-            Some(value) => Test::Value(value),
-            None => Test::Version(0),
+            Some(value) => RecordedCondition::Value(value),
+            None => RecordedCondition::Version(0),
         };
 
         let put = |key: &str, value| Op::Put {

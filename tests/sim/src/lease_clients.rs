@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_checkers::history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Test, Txn};
+use quorate_checkers::{
+    history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Txn},
+    internals::RecordedCondition,
+};
 
 use tokio::time::sleep;
 
@@ -122,7 +125,7 @@ async fn hold_lock(client: &mut Client, lease: i64, ttl_s: u64) {
         let fenced_txn = Request::Txn(Txn {
             compares: vec![Compare {
                 key: key.clone(),
-                is: Test::CreateRevision(fencing),
+                is: RecordedCondition::CreateRevision(fencing),
             }],
             then: vec![guarded_put],
             otherwise: Vec::new(),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{
     Answer, Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::wire::{self, span as key_and_range_end};
+use quorate_checkers::{internals::key_and_range_end, wire};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use kv_process::child::{ENDS_WITH_US as KILL_WITH_PARENT_PREFIX, NodeFlags, Program, Restartable};
+use kv_process::{
+    child::{NodeFlags, Program, Restartable},
+    internals::KILL_WITH_PARENT_PREFIX,
+};
 
 use super::{
     clock::FakeClock,

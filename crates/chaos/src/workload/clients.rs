@@ -7,8 +7,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_checkers::history::{
-    Compare, Keys, Op, OpReply, Outcome, Reply, Request, Test, Txn, TxnReply,
+use quorate_checkers::{
+    history::{Compare, Keys, Op, OpReply, Outcome, Reply, Request, Txn, TxnReply},
+    internals::RecordedCondition,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -196,7 +197,7 @@ async fn run_two_key_transaction(
         };
         Compare {
             key: key.clone(),
-            is: Test::ModRevision(revision),
+            is: RecordedCondition::ModRevision(revision),
         }
     });
     let puts = keys.iter().map(|key| Op::Put {

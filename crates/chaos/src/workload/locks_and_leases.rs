@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::RangeRequest;
-use quorate_checkers::history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Test, Txn};
 use quorate_checkers::wire;
+use quorate_checkers::{
+    history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Txn},
+    internals::RecordedCondition,
+};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -86,7 +89,7 @@ async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Re
     let write = Request::Txn(Txn {
         compares: vec![Compare {
             key: key.clone(),
-            is: Test::CreateRevision(fencing),
+            is: RecordedCondition::CreateRevision(fencing),
         }],
         then: vec![Op::Put {
             key: format!("{}lock-guarded", session.recorder.prefix()),

@@ -18,8 +18,10 @@ mod watcher;
 use std::time::Duration;
 
 use kv_client::Client;
-use quorate_checkers::history::{ANY as ANY_ENDPOINT, Keys, Outcome, Request};
-use quorate_checkers::internals::BALANCER_ENDPOINT;
+use quorate_checkers::{
+    history::{Keys, Outcome, Request},
+    internals::{ANY_ENDPOINT, BALANCER_ENDPOINT},
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;

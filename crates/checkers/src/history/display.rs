@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use super::{Compare, KeyValue, Keys, Op, Outcome, Record, Reply, Request, Test as Condition, Txn};
+use super::{
+    Compare, KeyValue, Keys, Op, Outcome, Record, Reply, Request, Test as RecordedCondition, Txn,
+};
 
 /// A longer list is cut off after this many items.
 const LIST_ITEMS_MAX: usize = 8;
@@ -116,10 +118,10 @@ impl fmt::Display for Compare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = &self.key;
         match &self.is {
-            Condition::Value(value) => write!(f, "{key} = {value:?}"),
-            Condition::Version(version) => write!(f, "version({key}) = {version}"),
-            Condition::CreateRevision(revision) => write!(f, "created({key}) = {revision}"),
-            Condition::ModRevision(revision) => write!(f, "modified({key}) = {revision}"),
+            RecordedCondition::Value(value) => write!(f, "{key} = {value:?}"),
+            RecordedCondition::Version(version) => write!(f, "version({key}) = {version}"),
+            RecordedCondition::CreateRevision(revision) => write!(f, "created({key}) = {revision}"),
+            RecordedCondition::ModRevision(revision) => write!(f, "modified({key}) = {revision}"),
         }
     }
 }

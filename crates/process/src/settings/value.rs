@@ -29,7 +29,7 @@ impl std::error::Error for ValueError {}
 /// quotes.
 #[must_use]
 pub fn clean(raw: &str) -> &str {
-    kv_input::clean(raw)
+    kv_input::internals::trim_and_unquote(raw)
 }
 
 /// Whether a value counts as unset: it is empty after [`clean`], and the raw text is not the path

@@ -6,7 +6,11 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use kv_tls::{Allowed, ClientFiles, Flags, secrets::hide_in_url};
+use kv_tls::{
+    ClientFiles,
+    internals::{AllowedCertificates, FlagNames},
+    secrets::hide_in_url,
+};
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::Protocol;
 use opentelemetry_sdk::trace::Sampler;
@@ -21,7 +25,7 @@ const PROTOCOLS: [(&str, Protocol); 3] = [
     ("grpc", Protocol::Grpc),
 ];
 /// The variables that TLS error messages name in place of command-line flags.
-const TLS_VARIABLES: Flags = Flags {
+const TLS_VARIABLES: FlagNames = FlagNames {
     cert: "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE",
     key: "OTEL_EXPORTER_OTLP_CLIENT_KEY",
     ca: "OTEL_EXPORTER_OTLP_CERTIFICATE",
@@ -292,7 +296,7 @@ fn read_tls_files(variables: &EnvReader) -> ClientFiles {
     ClientFiles {
         ca: read_path("CERTIFICATE"),
         // No further restriction of which trusted certificates are accepted.
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         cert: read_path("CLIENT_CERTIFICATE"),
         key: read_path("CLIENT_KEY"),
         insecure_skip_verify: false,

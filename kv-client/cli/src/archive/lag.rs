@@ -2,14 +2,12 @@
 //!
 //! The lag is the age of the first write that the archive lacks. The age of its newest point would
 //! mislead, because an idle cluster uploads nothing.
-//!
-//! `Plain` escapes control characters.
 
 use std::time::Duration;
 
 use kv_archive::{Archive, Timeline};
 use kv_client::{Client, When};
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, internals::EscapeControls};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -106,7 +104,7 @@ impl LagCheck {
             errln!(
                 "warning: the leader reports a lag of {} s for {}, which may lack changes to leases, users and roles; `status` shows why",
                 archive.lag_ms / 1000,
-                Plain(&archive.url)
+                EscapeControls(&archive.url)
             );
         }
     }

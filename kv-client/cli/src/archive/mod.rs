@@ -12,7 +12,7 @@ mod verify;
 use std::{path::PathBuf, time::Duration};
 
 use kv_archive::{Reached, Span, Timeline};
-use kv_process::{errln, plain::Plain, time};
+use kv_process::{errln, internals::EscapeControls, time};
 use serde_json::json;
 
 use self::{lag::LagCheck, missing_writes::MissingWrites, verify::RestoreCheck};
@@ -174,8 +174,7 @@ async fn list(global: &Global, url: &str) -> CommandResult {
         .iter()
         .flat_map(|(_, timeline)| describe_problems(timeline))
     {
-        // `Plain` escapes control characters.
-        errln!("warning: {}", Plain(problem));
+        errln!("warning: {}", EscapeControls(problem));
     }
     Ok(Exit::Ok)
 }

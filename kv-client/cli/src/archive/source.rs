@@ -1,6 +1,6 @@
 //! Opens an archive according to the flags, and restores a point from it.
 //!
-//! A `Point` is a revision or time to restore. `Plain` escapes control characters.
+//! A `Point` is a revision or time to restore.
 
 use std::{
     io::IsTerminal,
@@ -11,7 +11,7 @@ use std::{
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_archive::{Archive, ArchiveError, Identities, Point, Restored, Timeline};
 use kv_client::When;
-use kv_process::{errln, plain::Plain, time};
+use kv_process::{errln, internals::EscapeControls, time};
 
 use super::{
     default_timeline,
@@ -100,7 +100,7 @@ impl ReadFlags {
 
     pub(crate) fn open(&self, url: &str) -> Result<Archive, Failure> {
         let archive = Archive::open(url)?
-            .with_extended_retries(|reason| errln!("warning: {}", Plain(reason)))?;
+            .with_extended_retries(|reason| errln!("warning: {}", EscapeControls(reason)))?;
         Ok(archive.decrypting(self.load_identities()?))
     }
 
@@ -156,7 +156,7 @@ pub(super) async fn restore_point(
     for damaged_backup in &restored.skipped {
         errln!(
             "warning: {}, so an earlier full backup was used",
-            Plain(damaged_backup)
+            EscapeControls(damaged_backup)
         );
     }
     if timelines.len() > 1 {

@@ -11,7 +11,7 @@ use kv_archive::{
 use kv_backup::etcd::Database;
 use kv_client::{Client, internals::ZERO_KEY};
 use kv_core::{KeyValue, Record};
-use kv_process::{errln, plain::Plain, words::count};
+use kv_process::{errln, internals::EscapeControls, words::count};
 use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
 use super::{
@@ -112,10 +112,9 @@ pub(super) fn first_backup_index(
     }
 
     for problem in &timeline.problems {
-        // `Plain` escapes control characters.
         errln!(
             "warning: {}, so only points from {} on are checked",
-            Plain(problem),
+            EscapeControls(problem),
             timeline.backups[first_intact_index].reached()
         );
     }

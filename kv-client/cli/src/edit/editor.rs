@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
-use kv_process::shell;
+use kv_process::internals::shell_quote;
 
 use crate::{
     exit::{Exit, Failure},
@@ -27,7 +27,7 @@ impl Editor {
             .filter_map(|name| std::env::var(name).ok());
         match commands.find(|command| !command.trim().is_empty()) {
             // The path of a program may contain spaces, so it is quoted as one shell word.
-            Some(path) if Path::new(&path).is_file() => Ok(Editor(shell::word(path))),
+            Some(path) if Path::new(&path).is_file() => Ok(Editor(shell_quote(path))),
             Some(command) => Ok(Editor(command.trim().to_owned())),
             None if std::io::stdin().is_terminal() => Ok(Editor("vi".to_owned())),
             None => Err(Failure::usage(

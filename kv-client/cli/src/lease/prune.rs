@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
 use kv_client::{Client, Error, internals::prune_leases};
-use kv_process::{errln, shell};
+use kv_process::{errln, internals::shell_quote};
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ impl LeasePruneArgs {
     fn wider_preview(&self, ttl: &str) -> String {
         let mut words = "lease prune".to_owned();
         if let Some(client) = &self.granted_by {
-            words += &format!(" --granted-by={}", shell::word(client));
+            words += &format!(" --granted-by={}", shell_quote(client));
         }
         if self.with_keys {
             words += " --with-keys";

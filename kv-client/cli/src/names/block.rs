@@ -3,7 +3,7 @@
 
 use kv_names::internals::{blocked_key, name_key};
 use kv_process::errln;
-use kv_process::plain::{json as escape_json_controls, plain};
+use kv_process::internals::{escape_controls, escape_json_controls};
 use serde_json::json;
 
 use super::{
@@ -74,7 +74,7 @@ impl Session {
             let fields = json!({"name": name, "revision": writer.revisions.last()});
             escape_json_controls(&fields.to_string()) + "\n"
         } else {
-            format!("{} {result}\n", plain(name))
+            format!("{} {result}\n", escape_controls(name))
         })?;
         Ok(Exit::Ok)
     }

@@ -7,7 +7,7 @@ use csv::{QuoteStyle, WriterBuilder};
 use kv_client::internals::RangePages;
 use kv_names::internals::{BLOCKED, Entry, name_key, rfc3339};
 use kv_process::errln;
-use kv_process::plain::{json as escape_json_controls, plain};
+use kv_process::internals::{escape_controls, escape_json_controls};
 use serde_json::{Value, json};
 
 use super::leftovers::read_keys;
@@ -79,7 +79,7 @@ impl Session {
             let names: Vec<_> = names.collect();
             let records = names.iter().map(|name| match printer.format {
                 Format::Json => json_record(&json!({ "name": name })),
-                Format::Lines | Format::Csv { .. } => format!("{}\n", plain(name)),
+                Format::Lines | Format::Csv { .. } => format!("{}\n", escape_controls(name)),
             });
             printer.print_records(records.collect())?;
             self.warn_if_registered(&names).await?;
@@ -93,7 +93,7 @@ impl Session {
         let primaries = read_keys(&self.client, &keys).await?;
 
         for (name, _) in blocked.iter().zip(primaries).filter(|(_, kv)| kv.is_some()) {
-            let name = plain(name);
+            let name = escape_controls(name);
             errln!("warning: “{name}” is registered all the same; block it again to remove it");
         }
         Ok(())
@@ -202,7 +202,11 @@ impl Printer {
 
 /// The time comes first, because it has a fixed width.
 pub(super) fn format_line(entry: &Entry) -> String {
-    format!("{}  {}\n", rfc3339(entry.registered_at), plain(&entry.name))
+    format!(
+        "{}  {}\n",
+        rfc3339(entry.registered_at),
+        escape_controls(&entry.name)
+    )
 }
 
 fn json_record(value: &Value) -> String {
@@ -211,7 +215,8 @@ fn json_record(value: &Value) -> String {
 
 fn csv_record(entry: &Entry) -> String {
     let registered_at = rfc3339(entry.registered_at);
-    let fields = [&entry.name, &registered_at, &entry.host].map(|field| plain(as_text(field)));
+    let fields =
+        [&entry.name, &registered_at, &entry.host].map(|field| escape_controls(as_text(field)));
 
     // In many locales, spreadsheets split lines at semicolons. Quotes keep a name whole there too.
     let mut record = Vec::new();

@@ -13,7 +13,7 @@ mod selection;
 use clap::Subcommand;
 use kv_client::Client;
 use kv_names::internals::{Name, comparison_key, name_key};
-use kv_process::{errln, plain::plain};
+use kv_process::{errln, internals::escape_controls};
 use kv_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use self::{
@@ -85,7 +85,7 @@ async fn mention_similar_name(client: &Client, name: &str) -> Result<(), Failure
     for apostrophe in APOSTROPHES {
         let variant = name.replace(APOSTROPHES, apostrophe.encode_utf8(&mut [0; 4]));
         if variant != name && read_key(client, &name_key(&variant)).await?.is_some() {
-            let variant = plain(variant);
+            let variant = escape_controls(variant);
             errln!("note: “{variant}” is registered, which has another kind of apostrophe");
         }
     }

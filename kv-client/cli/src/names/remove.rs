@@ -1,7 +1,7 @@
 //! `names remove`: deletes all keys of each name together, and then cleans up the indexes.
 
 use kv_names::internals::{Entry, StoredEntry, name_key};
-use kv_process::{errln, plain::json as escape_json_controls, words::count};
+use kv_process::{errln, internals::escape_json_controls, words::count};
 use kv_proto::mvccpb::KeyValue;
 use serde_json::json;
 

@@ -1,14 +1,16 @@
 //! The lines of `status` about the balancers that report to the cluster.
 
-use kv_process::{plain::plain, words::count};
-use kv_proto::cluster::duration as format_duration;
-use kv_proto::internals::balancers::{Balancer, Frontend, Health, SiteState};
+use kv_process::{internals::escape_controls, words::count};
+use kv_proto::internals::{
+    balancers::{Balancer, Frontend, Health, SiteState},
+    format_duration_ms,
+};
 
 /// One line for each balancer, after an empty one.
 pub(super) fn format_balancers(balancers: &[Balancer]) -> String {
     let mut lines = String::new();
     for balancer in balancers {
-        let name = plain(balancer.report.name());
+        let name = escape_controls(balancer.report.name());
         lines += &format!("\nBalancer {name}: {}", describe(balancer));
     }
 
@@ -20,7 +22,7 @@ pub(super) fn format_balancers(balancers: &[Balancer]) -> String {
 }
 
 fn describe(balancer: &Balancer) -> String {
-    let age = format_duration(balancer.age_ms);
+    let age = format_duration_ms(balancer.age_ms);
     match balancer.health {
         Health::Stopped => return format!("stopped {age} ago"),
         Health::Silent => return format!("no report for {age}"),

@@ -56,7 +56,7 @@ pub(crate) fn sample_cluster() -> Cluster {
         health: "healthy".to_owned(),
         lag: Some(100 - last_index),
         round_trip_us: Some(210).filter(|_| role != "leader"),
-        node: Some(Node {
+        node: Some(NodeReport {
             version: "0.1.0".to_owned(),
             uptime_ms: 3_700_000,
             keys: 1200,
@@ -66,7 +66,7 @@ pub(crate) fn sample_cluster() -> Cluster {
                 last: last_index,
                 ..Log::default()
             },
-            ..Node::default()
+            ..NodeReport::default()
         }),
         load: Some(Load {
             writes_per_s: 1234.5,
@@ -84,9 +84,9 @@ pub(crate) fn sample_cluster() -> Cluster {
         health: "silent".to_owned(),
         silent_for_ms: Some(34_000),
         // This status is from an earlier response, so it must not be shown.
-        node: Some(Node {
+        node: Some(NodeReport {
             uptime_ms: 3_700_000,
-            ..Node::default()
+            ..NodeReport::default()
         }),
         ..Member::default()
     };

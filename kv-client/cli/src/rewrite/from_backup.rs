@@ -8,7 +8,7 @@ use std::path::Path;
 use kv_backup::{Backup, etcd::Database};
 use kv_client::{Client, When};
 use kv_core::{Record, internals::KeySelector};
-use kv_process::{errln, plain::Plain, words::count};
+use kv_process::{errln, internals::EscapeControls, words::count};
 
 use super::{job::RewriteJob, spool::Spool};
 use crate::{
@@ -62,11 +62,10 @@ pub(super) async fn build_job(
         }
     };
 
-    // `Plain` escapes control characters.
     errln!(
         "Read {} {}",
         count(spool.keys().len(), "key"),
-        Plain(source_description)
+        EscapeControls(source_description)
     );
     Ok(RewriteJob::Import {
         spool,

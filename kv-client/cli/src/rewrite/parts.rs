@@ -10,7 +10,7 @@ use std::{io::IsTerminal, time::Duration};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_client::{Client, Code, Error, Rewrite};
-use kv_process::{errln, plain::Plain, words::count};
+use kv_process::{errln, internals::EscapeControls, words::count};
 use kv_proto::internals::ErrorCode;
 use kv_proto::rewrite::Report;
 use tokio::time::{Instant, sleep, timeout};
@@ -259,11 +259,10 @@ async fn retry_during_outage(
 
         if !has_warned {
             has_warned = true;
-            // `Plain` escapes control characters.
             progress.suspend(|| {
                 errln!(
                     "warning: {}; trying again for up to {} s",
-                    Plain(&error),
+                    EscapeControls(&error),
                     OUTAGE_MAX.as_secs()
                 )
             });

@@ -2,8 +2,8 @@
 
 use kv_process::{
     errln,
-    plain::plain as escape_controls,
-    words::{count, list as join_with_and},
+    internals::{escape_controls, join_with_and},
+    words::count,
 };
 use kv_proto::rewrite::{Change, Report};
 use serde::Serialize;

@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use kv_backup::{BackupError, etcd::Database, internals::supersedes};
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, internals::EscapeControls};
 
 use super::files::{append_extension, read_failure, sync_parent, write_failure};
 use crate::{
@@ -95,8 +95,10 @@ fn verify(path: &Path) -> Result<VerifiedBackup<'_>, BackupError> {
 
 fn ok_or_warn<T>(path: &Path, result: Result<T, BackupError>) -> Option<T> {
     if let Err(error) = &result {
-        // `Plain` escapes control characters.
-        errln!("warning: skipping {}: {error}", Plain(path.display()));
+        errln!(
+            "warning: skipping {}: {error}",
+            EscapeControls(path.display())
+        );
     }
     result.ok()
 }
@@ -105,7 +107,7 @@ fn delete_or_mark_to_keep(
     older: &VerifiedBackup<'_>,
     newer: &VerifiedBackup<'_>,
 ) -> Result<(), Failure> {
-    let display_path = Plain(older.path.display());
+    let display_path = EscapeControls(older.path.display());
     let is_superseded = supersedes(
         &newer.database,
         newer.revision,

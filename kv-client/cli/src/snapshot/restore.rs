@@ -12,7 +12,7 @@ use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
 use kv_core::internals::RevisionSkip;
-use kv_process::{errln, private};
+use kv_process::{errln, internals::deny_other_users, private};
 
 use super::member::MemberFlags;
 use super::remote::{self, BackupLocation};
@@ -202,7 +202,7 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
 
     // `shut` removes other users' access. It can fail if one of them owns the directory, as with a
     // mounted volume. The files in it are private in any case.
-    let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
+    let _ = deny_other_users(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| write_failure(data_dir, &error))?;
     Ok(pending_restore)
@@ -212,8 +212,7 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
 /// rejection, so other errors are ignored.
 pub(super) fn mark_restore_unfinished(data_dir: &Path) {
     if begin_restore(data_dir).is_ok() {
-        // `Plain` escapes control characters.
-        let display_path = kv_process::plain::Plain(data_dir.display());
+        let display_path = kv_process::internals::EscapeControls(data_dir.display());
         errln!("note: no node starts on {display_path} until a restore into it succeeds");
     }
 }
@@ -326,7 +325,7 @@ async fn warn_if_bump_is_too_small(archive: &Archive, bumped_revision: i64) {
         Err(error) => {
             return errln!(
                 "warning: cannot check whether --bump-revision is large enough: {}",
-                kv_process::plain::Plain(error)
+                kv_process::internals::EscapeControls(error)
             );
         }
     };
@@ -454,8 +453,8 @@ fn start_instructions(data_dir: &Path, bootstrap_member: Option<&Founder>) -> St
         "{explanation}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
          --listen-peer-urls {}",
         node_command(),
-        kv_process::shell::word(data_dir),
-        kv_process::shell::word(&peer_urls),
+        kv_process::internals::shell_quote(data_dir),
+        kv_process::internals::shell_quote(&peer_urls),
     )
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use indicatif::ProgressBar;
 use kv_backup::{Backup, BackupError, internals::BackupOrigin, legacy};
 use kv_core::Record;
-use kv_process::{errln, plain::json as escape_json_controls};
+use kv_process::{errln, internals::escape_json_controls};
 use serde_json::json;
 
 use super::{byte_progress_bar, open_decoded_backup, read_failure};
@@ -59,8 +59,8 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
         .map_err(|error| read_failure(file, error))?;
 
     if !checked.etcd_incompatible_users.is_empty() {
-        // `Plain` escapes control characters.
-        let users = kv_process::plain::Plain(checked.etcd_incompatible_users.join(", "));
+        let users =
+            kv_process::internals::EscapeControls(checked.etcd_incompatible_users.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
     }
     if checked.auth_enabled

@@ -2,7 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv_proto::cluster::{Cluster, Member, duration as format_duration, health as format_health};
+use kv_proto::{
+    cluster::{Cluster, Member},
+    internals::{format_duration_ms, health_label},
+};
 use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
 use ratatui::style::{Color, Modifier, Style, Stylize};
@@ -189,7 +192,7 @@ fn member_row(member: &Member, column_count: usize) -> Row<'_> {
     let cells = [
         member_name(member).to_owned(),
         member.role.clone(),
-        format_health(&member.health),
+        health_label(&member.health),
         or_empty(
             member
                 .lag
@@ -282,7 +285,7 @@ fn event_lines(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line<'st
 
     let mut lines = Vec::new();
     for event in &cluster.timeline {
-        let mut age = format_duration(now.saturating_sub(event.at_unix_ms));
+        let mut age = format_duration_ms(now.saturating_sub(event.at_unix_ms));
         for text in wrap_text(&event.text, width.saturating_sub(AGE_WIDTH + 2)) {
             lines.push(Line::from(vec![
                 Span::raw(format!("{age:>AGE_WIDTH$}  ")).dim(),

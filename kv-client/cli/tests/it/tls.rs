@@ -7,8 +7,10 @@ use std::process::Output;
 use futures::future::join_all;
 use kv_client::{Client, Config, Error, Tls};
 use kv_proto::etcdserverpb::PutRequest;
-use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
-use kv_tls::{Allowed as AllowedClients, Flags as FlagNames, Protocols, ServerFiles, ServerTls};
+use kv_tls::{
+    Protocols, ServerFiles, ServerTls,
+    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
+};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -33,7 +35,7 @@ struct TlsFixture {
 
 impl TlsFixture {
     /// Starts the server. The default options give it a certificate for localhost.
-    async fn new(cert_options: CertOptions<'_>) -> TlsFixture {
+    async fn new(cert_options: CertificateOptions<'_>) -> TlsFixture {
         let dir = tempfile::tempdir().unwrap();
         let ca = TestCa::new(dir.path(), "ca");
         let CertAndKey { cert, key } = ca.issue("server", cert_options);
@@ -41,7 +43,7 @@ impl TlsFixture {
             cert,
             key,
             trusted_ca: Some(ca.cert()),
-            allowed: AllowedClients::default(),
+            allowed: AllowedCertificates::default(),
             protocols: Protocols::default(),
             flags: FLAG_NAMES,
         };
@@ -103,8 +105,8 @@ async fn run_tls_proxy(listener: TcpListener, tls: ServerTls, upstream: String) 
 
 #[tokio::test]
 async fn client_with_a_trusted_certificate_is_accepted() {
-    let fixture = TlsFixture::new(CertOptions::default()).await;
-    let pair = fixture.ca.issue("alice", CertOptions::default());
+    let fixture = TlsFixture::new(CertificateOptions::default()).await;
+    let pair = fixture.ca.issue("alice", CertificateOptions::default());
     let tls = fixture.client_tls(Some(pair));
 
     fixture
@@ -126,14 +128,14 @@ async fn client_with_a_trusted_certificate_is_accepted() {
 
 #[tokio::test]
 async fn write_rejected_by_tls_is_not_executed() {
-    let fixture = TlsFixture::new(CertOptions::default()).await;
+    let fixture = TlsFixture::new(CertificateOptions::default()).await;
     let other_ca = TestCa::new(fixture.dir.path(), "stranger");
-    let foreign = other_ca.issue("foreign", CertOptions::default());
+    let foreign = other_ca.issue("foreign", CertificateOptions::default());
     let expired = fixture.ca.issue(
         "expired",
-        CertOptions {
+        CertificateOptions {
             expired: true,
-            ..CertOptions::default()
+            ..CertificateOptions::default()
         },
     );
     let trusting_other_ca = Tls {
@@ -170,12 +172,14 @@ async fn write_rejected_by_tls_is_not_executed() {
 
 #[tokio::test]
 async fn certificate_verification_can_be_skipped() {
-    let fixture = TlsFixture::new(CertOptions {
+    let fixture = TlsFixture::new(CertificateOptions {
         host: Some("elsewhere.example"),
-        ..CertOptions::default()
+        ..CertificateOptions::default()
     })
     .await;
-    let tls = fixture.client_tls(Some(fixture.ca.issue("alice", CertOptions::default())));
+    let tls = fixture.client_tls(Some(
+        fixture.ca.issue("alice", CertificateOptions::default()),
+    ));
 
     let error = fixture
         .put(fixture.address.clone(), tls.clone())
@@ -203,8 +207,8 @@ async fn run(args: &[&str], env: &[(&str, &Path)]) -> Output {
 
 #[tokio::test]
 async fn etcdctl_tls_flags_and_variables_are_accepted() {
-    let fixture = TlsFixture::new(CertOptions::default()).await;
-    let CertAndKey { cert, key } = fixture.ca.issue("alice", CertOptions::default());
+    let fixture = TlsFixture::new(CertificateOptions::default()).await;
+    let CertAndKey { cert, key } = fixture.ca.issue("alice", CertificateOptions::default());
     let ca = fixture.ca.cert();
     let [cert_arg, key_arg, ca_arg] = [&cert, &key, &ca].map(|path| path.to_str().unwrap());
     let put_args = ["--endpoints", &fixture.address, "put", "k", "v"];

@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use http::{Request, StatusCode};
-use kv_core::Request as AccessRequest;
+use kv_core::internals::AccessRequest;
 
 use crate::{
     api::{errors::ApiError, request::calls::Api, web::problem::Problem},

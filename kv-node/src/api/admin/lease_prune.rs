@@ -20,8 +20,8 @@ use axum::{
 };
 use http::{Request, StatusCode};
 use kv_core::{
-    Command, LeaseExpire, Response as CommandResponse,
-    internals::{Grantor, LeaseSummary, LogCommand, leases_from},
+    Command, LeaseExpire,
+    internals::{CommandResponse, Grantor, LeaseSummary, LogCommand, leases_from},
 };
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 

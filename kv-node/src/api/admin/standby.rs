@@ -22,8 +22,8 @@ use axum::{
 };
 use http::{Request, StatusCode};
 use kv_core::{
-    Command, KeyRange, Position, Request as AccessRequest, StandbyChange, StandbyError,
-    internals::{Lineage, PrimaryTerm},
+    Command, KeyRange, Position, StandbyChange, StandbyError,
+    internals::{AccessRequest, Lineage, PrimaryTerm},
 };
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 use tokio::time::Instant;

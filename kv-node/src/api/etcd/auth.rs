@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kv_core::{
     AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
-    Request as AccessRequest, Secret,
-    internals::{QUOTA_ROLE, affects_quota_role},
+    Secret,
+    internals::{AccessRequest, QUOTA_ROLE, affects_quota_role},
 };
 use kv_proto::{
     Method, authpb,

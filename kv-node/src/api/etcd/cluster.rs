@@ -92,7 +92,7 @@ impl ClusterService {
         session
             .audit_context()
             .log(method.name(), result.as_ref().err(), |line| {
-                line.detail = Some(kv_tls::secrets::hide(&detail).to_string());
+                line.detail = Some(kv_tls::internals::redact_secrets(&detail).to_string());
             });
         result
     }

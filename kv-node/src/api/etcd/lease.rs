@@ -7,8 +7,8 @@ use std::{pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
 use kv_core::{
-    Command, Error, LeaseGrant, LeaseRevoke, Request as AccessRequest, Response as CoreResponse,
-    internals::implicit_lease_id,
+    Command, Error, LeaseGrant, LeaseRevoke,
+    internals::{AccessRequest, CommandResponse, implicit_lease_id},
 };
 use kv_proto::{
     Method,
@@ -126,7 +126,7 @@ async fn propose_grant(
         };
 
         match session.propose(Command::LeaseGrant(grant)).await {
-            Ok((revision, CoreResponse::LeaseGrant { id, ttl_s })) => {
+            Ok((revision, CommandResponse::LeaseGrant { id, ttl_s })) => {
                 return Ok(GrantedLease {
                     revision,
                     id,

@@ -16,7 +16,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use kv_core::{Alarm, AlarmChange, AlarmKind, Command, Request as AccessRequest};
+use kv_core::{Alarm, AlarmChange, AlarmKind, Command, internals::AccessRequest};
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},

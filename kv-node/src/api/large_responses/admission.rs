@@ -11,8 +11,7 @@
 //!
 //! A request holds no other resource while it waits.
 //!
-//! A `Source` is a client's address. A `Room` is a pool of bytes that clients share fairly, and a
-//! `Place` is an allocation from it.
+//! A `Source` is a client's address.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -25,7 +24,7 @@ use std::{
 
 use http::{Extensions, HeaderMap};
 use kv_proto::internals::hold::time_left;
-use kv_serve::{Place, Room};
+use kv_serve::internals::{Allocation, FairPool};
 use metrics::Gauge;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -215,7 +214,7 @@ impl MemoryAdmission {
 /// Memory, and the queue for it.
 struct MemoryLane {
     capacity_bytes: usize,
-    pool: Room,
+    pool: FairPool,
     memory_freed: Arc<Notify>,
     /// The pool charges a response at most half of the pool's capacity, so that a slow client
     /// leaves memory for others. This semaphore lets larger responses be built only one at a time.
@@ -233,7 +232,7 @@ impl MemoryLane {
     fn new(capacity_bytes: usize, waiting_gauge: Gauge) -> MemoryLane {
         MemoryLane {
             capacity_bytes,
-            pool: Room::new(capacity_bytes, STALL_TIMEOUT),
+            pool: FairPool::new(capacity_bytes, STALL_TIMEOUT),
             memory_freed: Arc::default(),
             oversized_semaphore: Arc::new(Semaphore::new(1)),
             by_connection: KeyedQueues::default(),
@@ -247,7 +246,7 @@ impl MemoryLane {
         claim.required_bytes() > self.capacity_bytes / 2
     }
 
-    fn try_allocate(&self, claim: &MemoryClaim) -> Option<Place> {
+    fn try_allocate(&self, claim: &MemoryClaim) -> Option<Allocation> {
         // Memory is charged to the other end of the connection, and for IPv6 to its /64 network.
         let peer = claim.source.normalized().peer;
         self.pool.place(

@@ -1,7 +1,7 @@
 //! The keys that a write returns: previous values, and the ranges of a transaction.
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, DeleteRange, Op, Range, Request, Txn};
+use kv_core::{Caller, Command, DeleteRange, Op, Range, Txn, internals::AccessRequest};
 use kv_store::Store;
 
 /// Writes that return at most this many keys never wait for memory. These include Kubernetes'
@@ -28,7 +28,10 @@ fn key_count_max(range: &Range) -> usize {
 /// The memory for the keys that a command would return in this node's state. 0 if the caller lacks
 /// permission there, so that it cannot make others wait.
 pub(in crate::api) fn memory_bytes(store: &Store, caller: &Caller, command: &Command) -> usize {
-    if store.authorize(caller, Request::Command(command)).is_err() {
+    if store
+        .authorize(caller, AccessRequest::Command(command))
+        .is_err()
+    {
         return 0;
     }
 

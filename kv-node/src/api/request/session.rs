@@ -24,8 +24,8 @@ use futures::{
 };
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
-    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request,
-    Response, Txn,
+    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Response,
+    Txn, internals::AccessRequest,
 };
 use kv_proto::{
     Method,
@@ -257,7 +257,7 @@ impl Session {
                 node.token_salt(),
             )?),
             None if self.needs_diagnosis_login() => Err(AuthError::InvalidToken.into()),
-            None => self.check_permission(Request::User).await,
+            None => self.check_permission(AccessRequest::User).await,
         }
     }
 
@@ -469,7 +469,7 @@ impl Session {
     /// of a response is shown.
     pub(in crate::api) async fn check_permission(
         &self,
-        request: Request<'_>,
+        request: AccessRequest<'_>,
     ) -> Result<(), ApiError> {
         let caller = self.caller().await?;
         Ok(self.node().store().authorize(&caller, request)?)
@@ -480,11 +480,11 @@ impl Session {
     pub(in crate::api) async fn authorize_action(
         &self,
         action: &str,
-        request: Request<'_>,
+        request: AccessRequest<'_>,
     ) -> Result<(), ApiError> {
         let result = self.check_permission(request).await;
         match (request, &result) {
-            (Request::Read(keys), _) => {
+            (AccessRequest::Read(keys), _) => {
                 self.audit_context()
                     .record_read(action, keys, result.as_ref().err())
             }
@@ -495,13 +495,16 @@ impl Session {
     }
 
     /// Like [`Session::authorize_action`], with the kind of the request as the action.
-    pub(in crate::api) async fn authorize(&self, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn authorize(
+        &self,
+        request: AccessRequest<'_>,
+    ) -> Result<(), ApiError> {
         let action = match request {
-            Request::Read(_) => "read",
-            Request::LeaseRenew(_) => "lease_renew",
-            Request::LeaseKeys(_) => "lease_keys",
-            Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => "admin",
-            Request::Command(_) | Request::Txn(_) | Request::User => "request",
+            AccessRequest::Read(_) => "read",
+            AccessRequest::LeaseRenew(_) => "lease_renew",
+            AccessRequest::LeaseKeys(_) => "lease_keys",
+            AccessRequest::Admin | AccessRequest::UserGet(_) | AccessRequest::RoleGet(_) => "admin",
+            AccessRequest::Command(_) | AccessRequest::Txn(_) | AccessRequest::User => "request",
         };
         self.authorize_action(action, request).await
     }
@@ -544,7 +547,7 @@ impl Session {
     /// Also if this node has not had a quorum since its start.
     pub(in crate::api) async fn authorize_admin(&self, action: &str) -> Result<(), ApiError> {
         self.node().startup_barrier(self.deadline()).await?;
-        self.authorize_action(action, Request::Admin).await
+        self.authorize_action(action, AccessRequest::Admin).await
     }
 
     /// Like [`Session::range_with_claim`], without waiting for memory. For services that read a
@@ -610,7 +613,7 @@ impl Session {
             .with_state(|state| {
                 let ids: Vec<i64> = state.leases().collect();
                 for &id in &ids {
-                    state.authorize(&caller, Request::LeaseKeys(id))?;
+                    state.authorize(&caller, AccessRequest::LeaseKeys(id))?;
                 }
                 Ok::<_, ApiError>((state.revision(), ids))
             })

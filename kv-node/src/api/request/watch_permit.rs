@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_core::{AuthError, Caller, Request};
+use kv_core::{AuthError, Caller, internals::AccessRequest};
 use tokio::sync::watch;
 
 use super::session::Session;
@@ -51,7 +51,7 @@ impl WatchPermit {
         };
 
         let store = session.node().store();
-        store.authorize(&caller, Request::Read(watched_keys.range()))?;
+        store.authorize(&caller, AccessRequest::Read(watched_keys.range()))?;
         Ok(WatchPermit {
             watched_keys: watched_keys.clone(),
             account,
@@ -77,7 +77,10 @@ impl WatchPermit {
             return Ok(());
         };
 
-        store.authorize(&account.caller, Request::Read(self.watched_keys.range()))?;
+        store.authorize(
+            &account.caller,
+            AccessRequest::Read(self.watched_keys.range()),
+        )?;
         // `end` is set once the account no longer stands for the current user of that name.
         match account.end.get() {
             None => Ok(()),

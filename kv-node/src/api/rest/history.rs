@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, request::Parts};
-use kv_core::{Error, Request as AuthRequest};
+use kv_core::{Error, internals::AccessRequest};
 use kv_process::time;
 use kv_proto::history::Moment;
 
@@ -69,7 +69,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         .wait_until_readable(query.consistency(&head.headers)?)
         .await?;
     session
-        .authorize_action("history", AuthRequest::Read(keys.range()))
+        .authorize_action("history", AccessRequest::Read(keys.range()))
         .await?;
 
     // Converts a time in `until` to a revision in `query.rev`.
@@ -90,7 +90,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         keys_per_revision: query.listed_keys_max.unwrap_or(KEYS_PER_REVISION_DEFAULT),
         with_values: query.with_values,
         // Only callers with the root role see the network addresses of authors.
-        with_addresses: session.check_permission(AuthRequest::Admin).await.is_ok(),
+        with_addresses: session.check_permission(AccessRequest::Admin).await.is_ok(),
     };
 
     let page = session
@@ -100,7 +100,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
     // The page must not show what was written after the permission was revoked. Unlike
     // `authorize_action`, this repeated check writes nothing to the audit log.
     session
-        .check_permission(AuthRequest::Read(keys.range()))
+        .check_permission(AccessRequest::Read(keys.range()))
         .await?;
     Ok(Json(page.map_err(ApiError::from)?).into_response())
 }
@@ -113,7 +113,7 @@ async fn get_revision(session: &Session, head: &Parts) -> Result<Response, Probl
         .await?;
     // Every authenticated user may make this request.
     session
-        .authorize_action("revision", AuthRequest::User)
+        .authorize_action("revision", AccessRequest::User)
         .await?;
 
     let query = query.resolve_revision(session).await?;

@@ -9,10 +9,10 @@ use axum::{
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri};
 use kv_core::{
-    AuthError, Error, KeyRange, Request as AccessRequest,
+    AuthError, Error, KeyRange,
     internals::{
-        PREFIX_BYTES_MAX, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError, QuotaStatus,
-        check_quota_change, prefix_usage, quota_statuses,
+        AccessRequest, PREFIX_BYTES_MAX, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError,
+        QuotaStatus, check_quota_change, prefix_usage, quota_statuses,
     },
     prefix_end,
 };

@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, Uri};
-use kv_core::{Request as AuthRequest, internals::KeySelector};
+use kv_core::internals::{AccessRequest, KeySelector};
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
 use super::query::{Query, RewriteQuery};
@@ -89,7 +89,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     let session = &api.session_from_parts(&head.headers, &head.extensions);
 
     // Authorize before reading anything, because the input can be large.
-    session.authorize(AuthRequest::User).await?;
+    session.authorize(AccessRequest::User).await?;
 
     if head.uri.path() == "/v1/import" {
         return import(session, &head.uri, body).await;

@@ -8,7 +8,7 @@ use axum::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use kv_core::{
-    Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, Response as CommandResponse,
+    Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, internals::CommandResponse,
 };
 use serde_json::json;
 

@@ -31,7 +31,7 @@ mod ttl_tests;
 pub(super) mod upload;
 
 use futures::{StreamExt, TryStreamExt};
-use kv_core::{Command, Error, LeaseGrant, Request, Response};
+use kv_core::{Command, Error, LeaseGrant, Response, internals::AccessRequest};
 use kv_proto::rewrite::Report;
 use tokio::time::Instant;
 
@@ -197,7 +197,7 @@ async fn prepare(
                 now_ms,
             )?;
             // The state machine checks this too, but a dry run never gets there.
-            store.authorize(&caller, Request::Command(&plan.txn))?;
+            store.authorize(&caller, AccessRequest::Command(&plan.txn))?;
             Ok(plan)
         })
         .await

@@ -10,8 +10,8 @@ use std::{cell::Cell, collections::BTreeSet};
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Error, KeyRange, Range, Request,
-    internals::{KeySelector, KeyWrites, ValueLocation, shortest_separator},
+    Caller, Error, KeyRange, Range,
+    internals::{AccessRequest, KeySelector, KeyWrites, ValueLocation, shortest_separator},
 };
 use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::{HistoryError, HistoryLimits, Store, internals::skipped};
@@ -348,7 +348,9 @@ impl CandidateFinder<'_> {
     }
 
     fn authorize_read(&self, keys: KeyRange<'_>) -> Result<(), RewriteError> {
-        Ok(self.store.authorize(self.caller, Request::Read(keys))?)
+        Ok(self
+            .store
+            .authorize(self.caller, AccessRequest::Read(keys))?)
     }
 }
 

@@ -8,7 +8,10 @@
 
 use std::{borrow::Cow, fmt};
 
-use kv_core::{Caller, KeyRange, Request, internals::KeySelector};
+use kv_core::{
+    Caller, KeyRange,
+    internals::{AccessRequest, KeySelector},
+};
 use kv_proto::rewrite::{self, Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::Store;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -166,7 +169,7 @@ impl ImportValidator<'_> {
         let key = &key.0;
         let value = &value.0;
         let is_new = self.store.with_state(|state| {
-            state.authorize(self.caller, Request::Read(KeyRange::One(key)))?;
+            state.authorize(self.caller, AccessRequest::Read(KeyRange::One(key)))?;
             // `created` has no result for a key that does not exist.
             Ok::<_, ApiError>(state.created(key).is_none())
         })?;

@@ -4,7 +4,7 @@
 use std::{env, sync::Arc};
 
 use http::Extensions;
-use kv_serve::{Place as Allocation, ends_with as abort_response_on_eviction};
+use kv_serve::internals::{Allocation, abort_response_on_eviction};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use crate::runtime::resources::memory_limit_bytes;

@@ -34,13 +34,12 @@ use std::{
 use axum::response::Response;
 use http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
-use kv_serve::internals::{
-    FileBudget, RejectionCallback, bind_host, bind_ipv6_only, on_rejected_connection,
-    on_rejected_request, on_rejected_reservation,
-};
 use kv_serve::{
-    Clients, Listener, LocalListener, Place as Allocation, Port, Room as MemoryPool, Sender,
-    Timing, client_of,
+    Clients, Listener, LocalListener, Port, Sender, Timing, client_of,
+    internals::{
+        Allocation, FairPool, FileBudget, RejectionCallback, bind_host, bind_ipv6_only,
+        on_rejected_connection, on_rejected_request, on_rejected_reservation,
+    },
 };
 use kv_tls::ServerTls;
 use tokio_util::sync::CancellationToken;
@@ -102,7 +101,7 @@ pub struct PortLimits {
     clients: Clients,
     window_bytes: u32,
     /// Memory for incomplete requests and unread responses, which clients share fairly.
-    memory: MemoryPool,
+    memory: FairPool,
     /// The counters for the bytes of a gRPC call with these headers; `None` if it is not counted.
     traffic_counters_for: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
 }
@@ -119,7 +118,7 @@ impl PortLimits {
         PortLimits {
             clients: Clients::new(budget.connection_limit(files_max), CLIENT_REQUESTS_MAX),
             window_bytes: CLIENT_WINDOW_BYTES,
-            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            memory: FairPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic_counters_for: |_| Some(TrafficCounters::for_clients()),
         }
     }
@@ -152,7 +151,7 @@ impl PortLimits {
         PortLimits {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
             window_bytes: CLIENT_WINDOW_BYTES,
-            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            memory: FairPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic_counters_for: |_| None,
         }
     }
@@ -163,7 +162,7 @@ impl PortLimits {
         PortLimits {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
-            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            memory: FairPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
             traffic_counters_for: |headers| TrafficCounters::for_member(caller_id(headers)?),
         }
     }
@@ -342,7 +341,7 @@ pub async fn serve<S>(
 fn reserve_header_memory(
     headers: &HeaderMap,
     client: IpAddr,
-    memory: &MemoryPool,
+    memory: &FairPool,
 ) -> Result<Option<Allocation>, Status> {
     let bytes: usize = headers
         .iter()

@@ -18,7 +18,7 @@ use futures::FutureExt;
 use http::{Request, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
-use kv_serve::{Place as Allocation, Room as MemoryPool};
+use kv_serve::internals::{Allocation, FairPool};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
@@ -47,8 +47,8 @@ pub struct RequestBody {
 struct PartialMessage {
     framing: Framing,
     client: IpAddr,
-    /// The pool of bytes that all clients share. `MemoryPool::place` allocates a part of it.
-    memory: MemoryPool,
+    /// The pool of bytes that all clients share. `FairPool::place` allocates a part of it.
+    memory: FairPool,
     /// This message's part of `memory`; `None` while the message is too small to count. It is lost
     /// if the pool evicts it for another client.
     allocation: Option<Allocation>,
@@ -72,7 +72,7 @@ impl RequestBody {
         request: Request<Incoming>,
         is_grpc: bool,
         client: IpAddr,
-        memory: &MemoryPool,
+        memory: &FairPool,
         traffic: Option<&'static TrafficCounters>,
     ) -> Request<RequestBody> {
         let framing = if is_grpc {

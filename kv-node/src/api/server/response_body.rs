@@ -24,7 +24,7 @@ use axum::{BoxError, body::Body};
 use bytes::Bytes;
 use http::{Response, Version};
 use http_body::{Frame, SizeHint};
-use kv_serve::{Place as Allocation, Room as MemoryPool, ends_with as abort_response_on_eviction};
+use kv_serve::internals::{Allocation, FairPool, abort_response_on_eviction};
 use tonic::Status;
 
 use super::{SMALL_MESSAGE_BYTES, memory::Reservation, out_of_memory};
@@ -53,7 +53,7 @@ impl NextMessageSize {
 pub(super) struct ResponseBody {
     body: Body,
     client: IpAddr,
-    memory: MemoryPool,
+    memory: FairPool,
     /// Whether this is the response to a gRPC call.
     is_grpc: bool,
     piece_bytes_max: usize,
@@ -79,7 +79,7 @@ impl ResponseBody {
         mut response: Response<Body>,
         is_grpc: bool,
         client: IpAddr,
-        memory: MemoryPool,
+        memory: FairPool,
         traffic: Option<&'static TrafficCounters>,
         version: Version,
     ) -> Response<ResponseBody> {
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     /// A response with one message in three frames.
-    fn three_frame_body(memory: &MemoryPool) -> ResponseBody {
+    fn three_frame_body(memory: &FairPool) -> ResponseBody {
         let next_message_size = NextMessageSize::default();
         next_message_size.announce(3 * SMALL_MESSAGE_BYTES);
         let frames = stream::repeat(Ok::<_, Infallible>(vec![0_u8; SMALL_MESSAGE_BYTES])).take(3);
@@ -279,7 +279,7 @@ mod tests {
     #[tokio::test]
     async fn multi_frame_message_reserves_its_full_size() {
         // The pool has room for two of these responses, but not for three.
-        let memory = MemoryPool::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
+        let memory = FairPool::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
         let [mut first, mut second, mut third] = [(); 3].map(|()| three_frame_body(&memory));
 
         // The whole message stays allocated while its frames are sent.

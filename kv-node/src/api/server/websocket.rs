@@ -2,7 +2,7 @@
 //! piece of the body of the response is a text message. Messages count towards the memory limit for
 //! clients, like those of other requests.
 //!
-//! All clients share that memory. `MemoryPool::place` allocates from it. An allocation can be
+//! All clients share that memory. `FairPool::place` allocates from it. An allocation can be
 //! evicted in favour of other clients, which `poll_lost` reports.
 
 use std::{
@@ -20,7 +20,8 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture};
 use kv_serve::{
-    Place as Allocation, Room as MemoryPool, Upgrade, ends_with as abort_response_on_eviction,
+    Upgrade,
+    internals::{Allocation, FairPool, abort_response_on_eviction},
 };
 use kv_tls::AnyStream;
 use parking_lot::Mutex;
@@ -63,7 +64,7 @@ pub(crate) struct WebSocketCall {
 
 /// If the response accepts a WebSocket, tells the server to run the call on the connection once the
 /// response is sent.
-pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &MemoryPool) {
+pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &FairPool) {
     if let Some(call) = response.extensions_mut().remove::<WebSocketCall>() {
         let memory = memory.clone();
         let upgrade =
@@ -72,7 +73,7 @@ pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: 
     }
 }
 
-async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: MemoryPool) {
+async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: FairPool) {
     let receive_memory = Mutex::new(ReceiveMemory::default());
     let mut stream = CountingStream {
         stream,
@@ -147,7 +148,7 @@ async fn send(
     mut response: Response,
     sink: &mut (impl Sink<Message> + Unpin),
     client: IpAddr,
-    memory: &MemoryPool,
+    memory: &FairPool,
 ) -> CloseCode {
     // A response with a single message can come with memory that the service has reserved. Other
     // large messages get an allocation here.
@@ -203,7 +204,7 @@ struct ReceiveMemory {
 
 impl ReceiveMemory {
     /// Counts bytes that have arrived. False if there is no memory for them.
-    fn try_add(&mut self, bytes: usize, client: IpAddr, memory: &MemoryPool) -> bool {
+    fn try_add(&mut self, bytes: usize, client: IpAddr, memory: &FairPool) -> bool {
         self.incomplete_bytes += bytes;
         match &mut self.allocation {
             Some((allocation, size)) => {
@@ -233,7 +234,7 @@ struct CountingStream<'a> {
     stream: AnyStream,
     receive_memory: &'a Mutex<ReceiveMemory>,
     client: IpAddr,
-    memory: &'a MemoryPool,
+    memory: &'a FairPool,
 }
 
 impl AsyncRead for CountingStream<'_> {
@@ -285,7 +286,7 @@ mod tests {
     #[tokio::test]
     async fn an_incomplete_message_takes_memory_until_others_need_it() {
         let stall_timeout = Duration::ZERO;
-        let memory = MemoryPool::new(1 << 20, stall_timeout);
+        let memory = FairPool::new(1 << 20, stall_timeout);
         let call = WebSocketCall {
             message_bytes_max: 1 << 20,
             handler: Arc::new(|_| std::future::pending().boxed()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Arg;
 use kv_process::{
     duration,
-    settings::{clean as trim_and_unquote, integer as parse_integer},
+    internals::{parse_integer, trim_and_unquote},
 };
 
 /// What etcd uses instead of an invalid `--bcrypt-cost`.

@@ -6,7 +6,10 @@
 use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, Command};
-use kv_process::settings::{self, similar as find_similar_name};
+use kv_process::{
+    internals::parse_integer,
+    settings::{self, similar as find_similar_name},
+};
 
 use super::{
     Argument, find_flag, flag_names,
@@ -376,7 +379,7 @@ impl ConfigReader<'_> {
                 settings::boolean(text).map(|is_on| is_on.to_string())
             }
             (SettingType::Integer, Value::Number(text) | Value::Text(text)) => {
-                settings::integer(text).map(|number| number.to_string())
+                parse_integer(text).map(|number| number.to_string())
             }
             (SettingType::NumberOrDuration, Value::Number(text) | Value::Text(text)) => {
                 let has_no_unit =

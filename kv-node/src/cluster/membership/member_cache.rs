@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use parking_lot::Mutex;
 
 use crate::{
@@ -43,7 +43,10 @@ pub(crate) async fn run_member_cache(
                     .update(|identity| identity.set_members(members))
             });
             if let Ok(Err(error)) = saved.await {
-                tracing::warn!(error = with_causes(&error), "cannot save the member list");
+                tracing::warn!(
+                    error = format_with_causes(&error),
+                    "cannot save the member list"
+                );
             }
         }
 

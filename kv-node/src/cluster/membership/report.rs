@@ -4,7 +4,7 @@
 //! `kv_client::Autopilot` reads this JSON. That type is released and cannot gain fields, so the
 //! node has its own.
 
-use kv_proto::cluster::Next as PlannedAction;
+use kv_proto::internals::PlannedChange;
 use serde::{Deserialize, Serialize};
 
 /// The state of the membership. Ids are hexadecimal.
@@ -70,7 +70,7 @@ pub struct MemberReport {
     /// leader.
     pub for_ms: u64,
     /// What autopilot will do with the member if nothing changes; `None` if it has no plan for it.
-    pub next: Option<PlannedAction>,
+    pub next: Option<PlannedChange>,
 }
 
 /// The role of a member.

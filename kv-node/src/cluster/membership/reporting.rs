@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kv_proto::cluster::Next as PlannedAction;
+use kv_proto::internals::PlannedChange;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ impl Roster {
     }
 
     /// What autopilot will do with a member if nothing changes.
-    fn predict_action(&self, id: u64) -> Option<PlannedAction> {
+    fn predict_action(&self, id: u64) -> Option<PlannedChange> {
         let peer = &self.peers[&id];
         // A member with the role `Learner` was added as one by a client, and only a client promotes
         // it. One with the role `Joined` becomes a voter if the cluster needs another.
@@ -52,7 +52,7 @@ impl Roster {
             MemberHealth::CatchingUp
                 if !peer.has_vote && peer.member.role != MemberRole::Learner =>
             {
-                Some(PlannedAction {
+                Some(PlannedChange {
                     action: "promote".to_owned(),
                     in_ms: None,
                     by: None,
@@ -61,7 +61,7 @@ impl Roster {
             }
             MemberHealth::Healthy => match self.next_action() {
                 Some(AutopilotAction::Promote { ids }) if ids.contains(&id) => {
-                    Some(PlannedAction {
+                    Some(PlannedChange {
                         action: "promote".to_owned(),
                         in_ms: Some(0),
                         by: None,
@@ -79,10 +79,10 @@ impl Roster {
 
     /// The prediction for a learner that has caught up, but can only be promoted together with a
     /// second one, so that the number of voters stays odd. `None` if there is no room for two.
-    fn predict_for_spare_learner(&self) -> Option<PlannedAction> {
+    fn predict_for_spare_learner(&self) -> Option<PlannedChange> {
         let voters = self.peers.values().filter(|peer| peer.has_vote).count();
         let has_room_for_two = voters % 2 == 1 && voters + 2 <= self.policy.max_voters;
-        (has_room_for_two && self.is_healthy()).then(|| PlannedAction {
+        (has_room_for_two && self.is_healthy()).then(|| PlannedChange {
             action: "promote".to_owned(),
             in_ms: None,
             by: None,
@@ -94,8 +94,8 @@ impl Roster {
     }
 
     /// What autopilot will decide if the member remains silent or stalled.
-    fn predict_for_failed(&self, id: u64) -> PlannedAction {
-        let keep = |reason: KeepReason| PlannedAction {
+    fn predict_for_failed(&self, id: u64) -> PlannedChange {
+        let keep = |reason: KeepReason| PlannedChange {
             action: "keep".to_owned(),
             in_ms: None,
             by: None,
@@ -127,7 +127,7 @@ impl Roster {
             Ok(_) => None,
             Err(reason) => return keep(reason),
         };
-        PlannedAction {
+        PlannedChange {
             action: if replacement_id.is_some() {
                 "replace"
             } else {

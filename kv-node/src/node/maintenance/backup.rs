@@ -30,7 +30,7 @@ use kv_backup::{
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
-use kv_process::{panics::as_here as inherit_panic_handling, plain::Plain};
+use kv_process::internals::{EscapeControls, inherit_panic_handling};
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
@@ -381,8 +381,7 @@ impl Backup {
                     .map_err(to_restore_error)?
                     .warning()
                 {
-                    // `Plain` escapes control characters.
-                    tracing::warn!("{}", Plain(warning));
+                    tracing::warn!("{}", EscapeControls(warning));
                 }
                 scan.summary.hash.to_string()
             }

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -134,7 +134,7 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>
         let saved = spawn_blocking(move || local.lock().update(|identity| identity.terms = terms));
         if let Ok(Err(error)) = saved.await {
             tracing::warn!(
-                error = with_causes(&error),
+                error = format_with_causes(&error),
                 "cannot save the terms of the log"
             );
         }

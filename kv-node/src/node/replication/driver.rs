@@ -9,7 +9,7 @@ use kv_core::{
     StandbyChange,
     internals::{Promotion, Role},
 };
-use kv_proto::copies::{self, StandbyState};
+use kv_proto::{copies::StandbyState, internals::StandbyStatus};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -79,7 +79,7 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions, dir: Path
         }
 
         node.inner.archive_and_standby_status.lock().standby = None;
-        metrics::record_standby(&copies::Standby::default());
+        metrics::record_standby(&StandbyStatus::default());
     }
 }
 
@@ -164,7 +164,7 @@ impl FailoverDriver<'_> {
         let view = self.cluster_view();
         let state = standby_state(&view, status.caught_up_at.is_some());
 
-        let mut report = copies::Standby::default();
+        let mut report = StandbyStatus::default();
         report.state = state.unwrap_or(StandbyState::Primary).name().to_owned();
         // The source that this cluster is a standby of.
         report.of = self.upstream.map(Upstream::to_string);

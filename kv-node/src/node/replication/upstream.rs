@@ -39,7 +39,7 @@ impl fmt::Display for Upstream {
         match self {
             Upstream::Cluster(_, endpoints) => {
                 // Passwords in the URLs are masked.
-                f.write_str(&kv_tls::secrets::hide(&endpoints.join(",")))
+                f.write_str(&kv_tls::internals::redact_secrets(&endpoints.join(",")))
             }
             Upstream::Archive(archive) => archive.fmt(f),
         }

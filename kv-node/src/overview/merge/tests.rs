@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::{Log, Node as NodeReport};
+use kv_proto::{cluster::Log, internals::NodeReport};
 
 use super::*;
 use crate::{

@@ -3,8 +3,8 @@
 //! The `rivals` of a timeline are timelines of other histories that continued beside it.
 
 use kv_proto::{
-    cluster::duration,
-    copies::{Archive, Copies, Standby, StandbyState},
+    copies::{Archive, Copies, StandbyState},
+    internals::{StandbyStatus, format_duration_ms},
 };
 
 use super::{
@@ -85,7 +85,7 @@ fn check_competing_timelines(archive: &Archive) -> Option<TextAndFix> {
 
 fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     let fix = "Writes continue. The leader keeps trying, and the members keep compacted revisions for it while they have room.";
-    let lag = duration(archive.lag_ms);
+    let lag = format_duration_ms(archive.lag_ms);
     // `loss` describes an object that is missing from the archive.
     if let Some(loss) = &archive.loss
         && archive.error.is_none()
@@ -126,7 +126,7 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     }
 }
 
-fn check_standby(standby: &Standby) -> Option<TextAndFix> {
+fn check_standby(standby: &StandbyStatus) -> Option<TextAndFix> {
     let has_standby_of_flag = standby.of.is_some();
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
@@ -148,7 +148,7 @@ fn check_standby(standby: &Standby) -> Option<TextAndFix> {
         (StandbyState::Primary, Some(error)) => Some((format!("--standby-of: {error}"), "Make sure that clients write to only one of the clusters.")),
         (_, Some(error)) => Some((format!("This standby cannot follow its source: {error}"), "It keeps trying.")),
         (StandbyState::Following, None) if standby.lag_ms >= limits::REPLICATION_LAG_WARNING_MS => Some((
-            format!("This standby has a lag of {}", duration(standby.lag_ms)),
+            format!("This standby has a lag of {}", format_duration_ms(standby.lag_ms)),
             "Check the source, and the network to it.",
         )),
         _ => None,

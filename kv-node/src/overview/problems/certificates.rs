@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::words::list;
-use kv_proto::cluster::duration;
+use kv_process::internals::join_with_and;
+use kv_proto::internals::format_duration_ms;
 use kv_tls::internals::DateProblem;
 
 use super::{
@@ -64,7 +64,7 @@ fn check_client_expiry(input: &DiagnosisInput<'_>) -> Option<Finding> {
         }
     }
 
-    let nearest = duration(*remaining_ms.values().min()?);
+    let nearest = format_duration_ms(*remaining_ms.values().min()?);
     let finding = Finding::warning(
         Code::ClientCertificateExpires,
         format!(
@@ -74,7 +74,7 @@ fn check_client_expiry(input: &DiagnosisInput<'_>) -> Option<Finding> {
     );
     let lines = remaining_ms
         .iter()
-        .map(|(name, ms)| format!("a client of {name}: expires in {}", duration(*ms)));
+        .map(|(name, ms)| format!("a client of {name}: expires in {}", format_duration_ms(*ms)));
     Some(finding.with_evidence(lines))
 }
 
@@ -84,7 +84,7 @@ fn validity_finding(
     affected: &[AffectedCertificate<'_>],
 ) -> Finding {
     let describe_validity =
-        |seconds: u64| problem.describe(&duration(seconds.saturating_mul(1000)));
+        |seconds: u64| problem.describe(&format_duration_ms(seconds.saturating_mul(1000)));
     let ids: BTreeSet<&str> = affected.iter().map(|entry| entry.reporter.id).collect();
     let nearest_s = affected
         .iter()
@@ -126,7 +126,7 @@ fn validity_finding(
 
     let lines = flags_by_member_and_validity
         .into_iter()
-        .map(|((name, validity), flags)| format!("{name}, {}: {validity}", list(&flags)));
+        .map(|((name, validity), flags)| format!("{name}, {}: {validity}", join_with_and(&flags)));
     finding.with_culprits(ids).with_evidence(lines)
 }
 

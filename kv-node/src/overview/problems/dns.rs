@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use kv_process::words::list;
+use kv_process::internals::join_with_and;
 
 use super::{
     finding::{Code, Finding},
@@ -31,8 +31,9 @@ pub(super) fn check_address_mismatch(
                 .any(|address| addresses_used.contains(address))
     })?;
 
-    let format_addresses =
-        |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
+    let format_addresses = |addresses: &[IpAddr]| {
+        join_with_and(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)))
+    };
     let from = input.member_name(edge.from);
     let to = input.member_name(edge.to);
     let text = format!(
@@ -105,7 +106,7 @@ pub(super) fn check_lookup_failures(
         "If the name belongs to a stopped container or pod, start it again. Otherwise, check DNS with `getent hosts NAME` on those machines, and restart no member until that works.",
     )
     .with_suspects(&sources | &targets)
-    .with_evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
+    .with_evidence([format!("{}: {}", join_with_and(&Vec::from_iter(&urls)), join_with_and(&Vec::from_iter(errors)))]);
     finding.links = without_address
         .iter()
         .map(|edge| [edge.from, edge.to].map(str::to_owned))

@@ -6,7 +6,7 @@
 //!
 //! A reporter is a member that has just responded.
 
-use kv_process::{shell, words::count};
+use kv_process::{internals::shell_quote, words::count};
 
 use super::{
     finding::{Code, Finding},
@@ -279,8 +279,8 @@ fn replacement_steps(input: &DiagnosisInput<'_>, side: &ForkSide<'_>) -> String 
             "stop {name}, move its data directory aside, run `quorate member remove {}` and `quorate member add {} --peer-urls {}`, \
              and start it with the printed settings",
             reporter.id,
-            shell::word(input.member_name(reporter.id)),
-            shell::word(urls.unwrap_or_default()),
+            shell_quote(input.member_name(reporter.id)),
+            shell_quote(urls.unwrap_or_default()),
             name = input.member_name(reporter.id),
         ));
     }

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::words::list;
-use kv_proto::cluster::{Cluster, Member, Node};
+use kv_process::internals::join_with_and;
+use kv_proto::{
+    cluster::{Cluster, Member},
+    internals::NodeReport,
+};
 
 use crate::{
     cluster::membership::report::MemberReport,
@@ -25,7 +28,7 @@ pub(in crate::overview) struct DiagnosisInput<'a> {
 pub(super) struct ReportingMember<'a> {
     pub id: &'a str,
     pub name: &'a str,
-    pub node: &'a Node,
+    pub node: &'a NodeReport,
     pub evidence: &'a Evidence,
 }
 
@@ -66,11 +69,11 @@ impl<'a> DiagnosisInput<'a> {
         let mut names: Vec<&str> = ids.into_iter().map(|id| self.member_name(id)).collect();
         names.sort_unstable();
         names.dedup();
-        list(&names)
+        join_with_and(&names)
     }
 
     /// The faults of a member's log and store. `node` is its last report.
-    pub(super) fn storage_faults(&self, id: &str, node: &Node) -> StorageFaults {
+    pub(super) fn storage_faults(&self, id: &str, node: &NodeReport) -> StorageFaults {
         let reported = self
             .evidence
             .get(id)

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::cluster::duration;
+use kv_proto::internals::format_duration_ms;
 
 use super::{
     blame::LinkBlame,
@@ -78,7 +78,7 @@ fn check_disks(
             || input.storage_faults(id, node).is_log_full;
         let text = format!(
             "The disk of {name} is stalled: its {component} has waited for one write for {}",
-            duration(ms)
+            format_duration_ms(ms)
         );
         let fix = "Look for I/O errors in `dmesg`, a frozen file system, or a volume that is detached. The node resumes automatically when the disk responds.";
         // A full disk has a finding of its own.
@@ -153,7 +153,7 @@ fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
             edges.iter().flat_map(|edge| [edge.from, edge.to]).collect();
         let largest_offset_ms = edges.iter().filter_map(offset_ms).max().unwrap_or(0);
         // `duration` rounds down, so adding half a second rounds to the nearest second.
-        let offset = duration(largest_offset_ms + 500);
+        let offset = format_duration_ms(largest_offset_ms + 500);
         let text = match culprit {
             Some(id) => format!(
                 "The clock of {} differs from the majority's by {offset}",

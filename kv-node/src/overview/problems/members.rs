@@ -4,7 +4,7 @@
 //! In `DiagnosisInput`, `evidence` has the measurements of each member that has just responded, and
 //! `edges` are the network links between members.
 
-use kv_proto::cluster::{Member, duration as format_duration};
+use kv_proto::{cluster::Member, internals::format_duration_ms};
 
 use super::{
     finding::{Code, Finding},
@@ -75,7 +75,7 @@ pub(super) fn describe_silence(input: &DiagnosisInput<'_>, id: &str, cause: &str
     };
     format!(
         "{name} has not responded for {at_least}{}{cause}{}",
-        format_duration(ms),
+        format_duration_ms(ms),
         describe_autopilot_plan(input, member)
     )
 }
@@ -176,7 +176,7 @@ fn check_stalled(
     let text = format!(
         "{} responds, but has not stored new entries for {}{}",
         member.name,
-        format_duration(stalled_for_ms),
+        format_duration_ms(stalled_for_ms),
         describe_autopilot_plan(input, member)
     );
     let fix = "The cause may be its disk, an older copy of its data, or the leader's link to it: see its log and the leader's.";

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::cluster::duration;
+use kv_proto::internals::format_duration_ms;
 
 use super::{
     blame::LinkBlame,
@@ -248,7 +248,7 @@ impl FaultGroup<'_, '_> {
                 });
                 format!(
                     "{from} to {to} at {url}, for {}: {reason}{lookup}",
-                    duration(failing_ms.unwrap_or(0))
+                    format_duration_ms(failing_ms.unwrap_or(0))
                 )
             })
             .collect()

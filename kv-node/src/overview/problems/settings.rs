@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::words::list;
+use kv_process::internals::join_with_and;
 
 use super::{
     finding::{Code, Finding},
@@ -104,7 +104,7 @@ fn check_releases(input: &DiagnosisInput<'_>) -> Option<Finding> {
             Code::ReleasesDiffer,
             format!(
                 "The members run different releases: {}",
-                list(&Vec::from_iter(versions))
+                join_with_and(&Vec::from_iter(versions))
             ),
             "Finish the upgrade or the rollback: some features wait for the oldest member.",
         )

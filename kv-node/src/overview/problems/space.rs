@@ -2,7 +2,7 @@
 //!
 //! A reporter is a member that has just responded.
 
-use kv_proto::cluster::{Node, duration};
+use kv_proto::internals::{NodeReport, format_duration_ms};
 
 use super::{
     finding::{Code, Finding},
@@ -106,7 +106,7 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
     finding.with_culprits([id])
 }
 
-fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
+fn full_disk_finding(id: &str, name: &str, node: &NodeReport, effect: &str) -> Finding {
     let free_space = format_size(node.free_bytes.unwrap_or(0));
     let text = format!("The disk of {name} is nearly full: {free_space} left. {effect}.");
     let mut finding = Finding::warning(Code::DiskFull, text, FREE_DISK_ADVICE)
@@ -125,7 +125,7 @@ fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding
     finding
 }
 
-fn describe_disk_usage(node: &Node) -> String {
+fn describe_disk_usage(node: &NodeReport) -> String {
     format!(
         "its store uses {}, and its log {}",
         format_size(node.db_bytes),
@@ -149,7 +149,7 @@ fn describe_forecast(
     (full_in_ms < horizon_ms as f64).then(|| {
         format!(
             ". At the present rate, it will be full in {}",
-            duration(full_in_ms as u64)
+            format_duration_ms(full_in_ms as u64)
         )
     })
 }

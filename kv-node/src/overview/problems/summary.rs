@@ -2,10 +2,11 @@
 //!
 //! `Copies` is the state of the cluster's archive, and of its replication if it is a standby.
 
-use kv_process::words::{count, list};
+use kv_process::{internals::join_with_and, words::count};
 use kv_proto::{
     cluster::{Cluster, Member},
-    copies::{Copies, Standby, StandbyState},
+    copies::{Copies, StandbyState},
+    internals::StandbyStatus,
 };
 
 use super::finding::{Code, Finding};
@@ -85,7 +86,7 @@ fn cause_of_rejected_writes(
 /// Whether the cluster is a standby. If it is the target of `quorate migrate`, the leader's status
 /// does not say so, and only the members' readiness checks do.
 pub(in crate::overview) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
-    let state = copies.standby.as_ref().and_then(Standby::state);
+    let state = copies.standby.as_ref().and_then(StandbyStatus::state);
     let mut responding = cluster
         .members
         .iter()
@@ -179,7 +180,7 @@ fn describe_lagging_voters(cluster: &Cluster) -> Option<String> {
     match names[..] {
         [] => None,
         [name] => Some(format!("{name} has")),
-        _ => Some(format!("{} have", list(&names))),
+        _ => Some(format!("{} have", join_with_and(&names))),
     }
 }
 

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::{Alarm, Cluster, Member, Node};
+use kv_proto::{
+    cluster::{Alarm, Cluster, Member},
+    internals::NodeReport,
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -34,12 +37,12 @@ impl TestCluster {
             name: format!("n{id}"),
             role: "voter".to_owned(),
             health: "healthy".to_owned(),
-            node: Some(Node {
+            node: Some(NodeReport {
                 uptime_ms: 60_000,
                 quota_bytes: 1000 << 20,
                 free_bytes: Some(10 << 30),
                 memory_bytes: Some(100 << 20),
-                ..Node::default()
+                ..NodeReport::default()
             }),
             ..Member::default()
         });
@@ -76,7 +79,7 @@ impl TestCluster {
         self.evidence[id].as_mut().unwrap()
     }
 
-    fn node_mut(&mut self, id: usize) -> &mut Node {
+    fn node_mut(&mut self, id: usize) -> &mut NodeReport {
         self.cluster.members[id].node.as_mut().unwrap()
     }
 

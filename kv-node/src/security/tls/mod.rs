@@ -4,24 +4,27 @@ mod self_signed;
 
 use std::path::{Path, PathBuf};
 
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use kv_tls::{
-    Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles,
-    ServerName, ServerTls, TlsError, Version, cipher_suite,
-    internals::{CertificateStatus, client_certificate_status, server_certificate_status},
+    CipherSuite, ClientFiles, ClientTls, Protocols, RevocationFile, ServerFiles, ServerName,
+    ServerTls, TlsError, Version, cipher_suite,
+    internals::{
+        AllowedCertificates, CertificateStatus, FlagNames, client_certificate_status,
+        server_certificate_status,
+    },
 };
 
 use crate::runtime::urls::{self, Listen};
 use self_signed::Own;
 pub(crate) use self_signed::SelfSignedError;
 
-const CLIENT_FLAGS: Flags = Flags {
+const CLIENT_FLAGS: FlagNames = FlagNames {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
     client_auth: "--client-cert-auth",
 };
-const PEER_FLAGS: Flags = Flags {
+const PEER_FLAGS: FlagNames = FlagNames {
     cert: "--peer-cert-file",
     key: "--peer-key-file",
     ca: "--peer-trusted-ca-file",
@@ -52,7 +55,7 @@ pub enum TlsFlagsError {
     NoCertificate {
         flag: &'static str,
         url: String,
-        files: Flags,
+        files: FlagNames,
     },
     #[error("{0}: {1:?} is not a host name or address")]
     NotAHost(&'static str, String),
@@ -279,7 +282,7 @@ impl TlsArgs {
         let files = ClientFiles {
             cert: self.peer_client_cert_file.clone(),
             key: self.peer_client_key_file.clone(),
-            flags: Flags {
+            flags: FlagNames {
                 cert: "--peer-client-cert-file",
                 key: "--peer-client-key-file",
                 ..PEER_FLAGS
@@ -292,7 +295,7 @@ impl TlsArgs {
             Err(error) => {
                 tracing::warn!(
                     "connecting to members with --peer-cert-file: {}",
-                    with_causes(&error)
+                    format_with_causes(&error)
                 );
                 default_files
             }
@@ -317,7 +320,7 @@ impl TlsArgs {
             self.client_cert_auth,
         )?;
 
-        let allowed = Allowed {
+        let allowed = AllowedCertificates {
             common_names: Vec::new(),
             hosts: parse_hosts(
                 "--client-cert-allowed-hostname",
@@ -350,7 +353,7 @@ impl TlsArgs {
             self.peer_client_cert_auth,
         )?;
 
-        let allowed = Allowed {
+        let allowed = AllowedCertificates {
             common_names: non_empty(&self.peer_cert_allowed_cn).cloned().collect(),
             hosts: parse_hosts(
                 "--peer-cert-allowed-hostname",
@@ -423,7 +426,7 @@ fn check_listen_urls(
     listen: &[Listen],
     has_files: bool,
     flag: &'static str,
-    file_flags: Flags,
+    file_flags: FlagNames,
 ) -> Result<(), TlsFlagsError> {
     let cert = file_flags.cert;
     for endpoint in listen {
@@ -472,8 +475,8 @@ fn revocation_file(flag: &'static str, path: Option<&PathBuf>) -> Option<Revocat
 /// the port has no CA.
 fn restrict_certificates(
     files: &mut Option<ServerFiles>,
-    allowed: Allowed,
-    flags: Flags,
+    allowed: AllowedCertificates,
+    flags: FlagNames,
 ) -> Result<(), TlsFlagsError> {
     if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
         return Err(TlsFlagsError::AllowedCnAndHostname);

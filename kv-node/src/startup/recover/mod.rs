@@ -28,7 +28,11 @@ use std::{
 
 use kv_backup::internals::{BeginRestoreError, PendingRestore};
 use kv_core::internals::RevisionSkip;
-use kv_process::{outln, output::print, plain::Plain as EscapeControls, private};
+use kv_process::{
+    internals::{EscapeControls, make_new_files_private},
+    outln,
+    output::print,
+};
 
 use rebuild::RebuildError;
 use selection::{Objection, PossibleLoss, SurvivorSelection};
@@ -92,7 +96,7 @@ const CONFIRMATION: &str = "recover";
 /// created.
 pub fn run(args: &Args) -> Result<(), RecoverError> {
     // Sets the umask, so that new files are accessible only to this user.
-    private::keep_all();
+    make_new_files_private();
 
     let mut dirs = Vec::new();
     for path in &args.survivors {

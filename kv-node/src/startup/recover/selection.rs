@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_process::{numbers::id as parse_member_id, plain::plain as escape_controls};
+use kv_process::internals::{escape_controls, parse_id};
 
 use super::survivor::Survivor;
 
@@ -164,7 +164,7 @@ fn find_members(survivor: &Survivor, name_or_id: &str) -> BTreeSet<u64> {
     }
 
     member_ids
-        .filter(|id| parse_member_id(name_or_id) == Some(*id))
+        .filter(|id| parse_id(name_or_id) == Some(*id))
         .collect()
 }
 

@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::{plain::plain as escape_controls, shell::word as shell_quote};
+use kv_process::internals::{escape_controls, shell_quote};
 use kv_wal::Position;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use kv_core::{Caller, Request};
+use kv_core::{Caller, internals::AccessRequest};
 use kv_tls::{ServerTls, internals::requires_client_certificate};
 
 use crate::{node::Node, runtime::urls::Listen};
@@ -26,7 +26,9 @@ fn is_local(endpoint: &Listen) -> bool {
 
 /// Logs the warning unless authentication is enabled, which a node knows once it has caught up.
 pub(super) fn warn_if_open(node: &Node, exposed_urls: &[String]) {
-    let anonymous_access = node.store().authorize(&Caller::Anonymous, Request::Admin);
+    let anonymous_access = node
+        .store()
+        .authorize(&Caller::Anonymous, AccessRequest::Admin);
     if exposed_urls.is_empty() || anonymous_access.is_err() {
         return;
     }

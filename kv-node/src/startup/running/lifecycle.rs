@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_process::{stop::Deadline, words::with_causes};
+use kv_process::{internals::format_with_causes, stop::Deadline};
 use kv_store::{EngineError, StoreFault};
 use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use tokio::time::Instant;
@@ -71,7 +71,7 @@ async fn run_with_restarts(
             // During an automatic restart, the node waits for space. At the first start of the
             // process, a full disk is an error like any other.
             Err(error) if is_restart && error.is_disk_full() => {
-                tracing::warn!("waiting for disk space: {}", with_causes(&error));
+                tracing::warn!("waiting for disk space: {}", format_with_causes(&error));
                 service_manager::ping_watchdog();
                 tokio::select! {
                     () = tokio::time::sleep(DISK_FULL_RETRY_INTERVAL) => {}
@@ -142,7 +142,7 @@ async fn handle_start_error(
             block_in_place(|| {
                 running
                     .last_error
-                    .save(with_causes(&error), (env.unix_time)())
+                    .save(format_with_causes(&error), (env.unix_time)())
             });
         }
         return Err(error);

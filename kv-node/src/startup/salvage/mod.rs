@@ -28,7 +28,7 @@ use std::{
 };
 
 use kv_backup::internals::BackupOrigin;
-use kv_process::{errln, private};
+use kv_process::{errln, internals::make_new_files_private};
 
 use self::{
     error::Error, progress::Progress, report::SalvageReport, scratch::ScratchDir,
@@ -84,7 +84,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 fn salvage(args: &Args) -> Result<ExitCode, Error> {
     // Sets the umask, so that new files are accessible only to this user.
-    private::keep_all();
+    make_new_files_private();
     let write_error = |error| Error::Write(args.to.clone(), error);
     if args.to.symlink_metadata().is_ok() {
         return Err(Error::OutputExists(args.to.clone()));

@@ -7,9 +7,8 @@ use std::{fmt, io, path::Path};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use kv_process::{
+    internals::{EscapeControls, escape_json_controls, shell_quote},
     output::print,
-    plain::{Plain as EscapeControls, json as escape_json_controls},
-    shell::word as shell_quote,
     words::count as format_count,
 };
 use serde::{Serialize, Serializer};

@@ -16,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-use kv_process::{child::EXIT_WITH_PARENT, errln, plain::Plain};
+use kv_process::{child::EXIT_WITH_PARENT, errln, internals::EscapeControls};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::signal::unix::{self, SignalKind};
 
@@ -210,7 +210,7 @@ fn launch(command: &mut Command) -> ExitCode {
 
     errln!(
         "error: {} cannot be run: {error}",
-        Plain(command.get_program().display())
+        EscapeControls(command.get_program().display())
     );
     if error.kind() != io::ErrorKind::NotFound {
         return EXIT_NOT_EXECUTABLE.into();

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kv_node::{Env, Node, Running, internals::prepare_rejoin};
-use kv_process::words::with_causes;
+use kv_process::internals::format_with_causes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -127,12 +127,12 @@ async fn start_node(running: &mut Running, env: &Env, may_rejoin: bool) -> Resul
     let error = match running.start(env.clone()).await {
         Ok(node) => return Ok(node),
         Err(error) if may_rejoin => error,
-        Err(error) => return Err(Exit::Error(with_causes(&error))),
+        Err(error) => return Err(Exit::Error(format_with_causes(&error))),
     };
 
     Err(match prepare_rejoin(running, &error, env).await {
         Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
-        Ok(false) => Exit::Error(with_causes(&error)),
-        Err(rejoin_error) => Exit::Error(with_causes(&rejoin_error)),
+        Ok(false) => Exit::Error(format_with_causes(&error)),
+        Err(rejoin_error) => Exit::Error(format_with_causes(&rejoin_error)),
     })
 }

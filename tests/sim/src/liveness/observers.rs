@@ -9,7 +9,7 @@ use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_reques
 use parking_lot::Mutex;
 use quorate_checkers::{
     history::{Keys, Reply, Request},
-    wire::span as key_and_range_end,
+    internals::key_and_range_end,
 };
 use tokio::{
     task::JoinSet,

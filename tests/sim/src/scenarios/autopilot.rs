@@ -16,7 +16,7 @@ use kv_node::{
     Node,
     internals::{AutopilotReport, MemberHealth, Role},
 };
-use kv_proto::cluster::Next;
+use kv_proto::internals::PlannedChange;
 use parking_lot::Mutex;
 use tokio::{
     task::JoinHandle,
@@ -84,7 +84,7 @@ impl RunningNode {
 }
 
 /// For how many milliseconds a member has been silent, and what the leader will do about it.
-pub(super) fn find_silent_member(report: &AutopilotReport) -> Option<(u64, Option<Next>)> {
+pub(super) fn find_silent_member(report: &AutopilotReport) -> Option<(u64, Option<PlannedChange>)> {
     let mut members = report.members.iter();
     let member = members.find(|member| member.health == MemberHealth::Silent)?;
     Some((member.for_ms, member.next.clone()))

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use kv_process::plain::Plain;
+use kv_process::internals::EscapeControls;
 use kv_proto::internals::lease_prune::PruneReport;
 
 use crate::json::{self, Json};
@@ -54,7 +54,7 @@ impl Summary {
             self.lease_count, self.key_count
         );
         text += &list_groups(&self.leases_by_client, self.lease_count, |client| {
-            format!("granted by {}", Plain(client))
+            format!("granted by {}", EscapeControls(client))
         });
         text += &list_ttls(&self.leases_by_ttl_s, self.lease_count);
 
