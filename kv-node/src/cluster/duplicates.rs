@@ -15,7 +15,7 @@
 //! response to the `hello` call, in which `instance` is a random number that differs for each
 //! process.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -29,6 +29,7 @@ use super::{
         wrong_member_error,
     },
     log_survey::fetch_summary,
+    peer_calls::{AddressPolicy, distinct_urls},
 };
 use crate::{
     consensus::raft::{forks::PeerLogs, term_history::TermHistory},
@@ -209,11 +210,9 @@ impl DuplicateCheck {
         // The summary lets a member whose log has forked from this one refuse the request.
         let request = RequestWithLogSummary::new(&self.history, request);
 
-        let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
-        for member in local_hello.members.into_values() {
-            urls.extend(member.peer_urls);
-            urls.extend(member.former_peer_urls);
-        }
+        let discovered = bootstrap.discovery_urls().await;
+        let policy = AddressPolicy::CurrentAndFormer;
+        let urls = distinct_urls(&local_hello.members, policy, discovered);
 
         let calls = urls.iter().map(|url| {
             self.client.call::<Option<MemberProcess>>(

@@ -10,12 +10,12 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
     bootstrap::listening::PeerCaller,
     control::{ControlClient, HelloResponse},
+    peer_calls::{AddressPolicy, ask_all},
 };
 use crate::data_dir::identity::{Identity, Predecessor};
 
@@ -31,23 +31,18 @@ pub(crate) async fn query_members(
         member_id: identity.node_id,
     };
 
-    let mut calls = Vec::new();
-    for (&id, member) in &identity.members {
-        if let Some(url) = member.address()
-            && id != identity.node_id
-            && should_query(id)
-        {
-            calls.push(timeout(call_timeout, client.hello_as_member(caller, url)));
-        }
-    }
+    let members: Vec<_> = identity
+        .members
+        .iter()
+        .filter(|(id, _)| **id != identity.node_id && should_query(**id))
+        .map(|(id, member)| (*id, member.clone()))
+        .collect();
 
-    // Drop the calls that have timed out or failed.
-    join_all(calls)
-        .await
-        .into_iter()
-        .flatten()
-        .flatten()
-        .collect()
+    ask_all(&members, AddressPolicy::Expected, |peer| async move {
+        let call = client.hello_as_member(caller, &peer.url);
+        timeout(call_timeout, call).await.ok()?.ok()
+    })
+    .await
 }
 
 /// The ID of the cluster that has replaced this node's cluster, according to these responses.

@@ -12,19 +12,20 @@
 //! node with a conflicting log is therefore ignored as an outsider, unless it is a stored member,
 //! or has joined a cluster in which this node has run.
 //!
-//! A summary lists the terms of a log. Histories have forked if the committed logs of members
-//! conflict, for example after old disks were restored. A node is outvoted if the cluster has
-//! continued with the other history. Its `Identity` is what its data directory records about it and
-//! its cluster, including the `rival_urls` of non-members with another history.
+//! A summary lists the terms of a log. A node's `Identity` is what its data directory records about
+//! it and its cluster, including the `rival_urls` of non-members with another history.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::control::{CallRegistry, ControlClient, ControlError, LocalNode, RequestWithLogSummary};
+use super::{
+    control::{CallRegistry, ControlClient, ControlError, LocalNode, RequestWithLogSummary},
+    peer_calls::{AddressPolicy, distinct_urls},
+};
 use crate::{
     consensus::{
         peer::network::Network,
@@ -195,13 +196,13 @@ impl LogSurvey {
             .members
             .iter()
             .filter(|(id, _)| **id != identity.node_id);
-        let member_urls = others.filter_map(|(id, member)| self.network.peer_url(*id, member));
         let extra_urls = self
             .configured_urls
             .iter()
             .chain(&identity.rival_urls)
             .filter(|url| !local_member.peer_urls.contains(url));
-        let urls: BTreeSet<String> = member_urls.chain(extra_urls.cloned()).collect();
+        let policy = AddressPolicy::AddressBook(&self.network);
+        let urls = distinct_urls(others, policy, extra_urls.cloned());
         // Forget the reports from URLs that are no longer asked.
         self.peers.retain(&urls);
 

@@ -11,6 +11,7 @@
 //! | `probe` | tests the link to another member |
 //! | `leader_transfer` | decides which member should lead, and transfers the leadership |
 //! | `control` | the calls between nodes that do not belong to Raft |
+//! | `peer_calls` | asks all other members at once, and chooses their addresses |
 //! | `fencing` | finds out whether `recover` has replaced this cluster |
 //! | `duplicates` | keeps a second process with the identity of a member from displacing it |
 //! | `log_survey` | exchanges log summaries, to detect members whose histories have diverged |
@@ -28,6 +29,7 @@ pub(crate) mod lease;
 pub(crate) mod log_survey;
 pub(crate) mod membership;
 pub(crate) mod monitor;
+pub(crate) mod peer_calls;
 pub(crate) mod peer_repair;
 pub(crate) mod probe;
 pub(crate) mod quorum_check;

@@ -1,7 +1,7 @@
 //! Tells a starting node whether the other members serve, so that it rejects clients only if
 //! another member can serve them. The check also works before Raft runs, and only runs on demand.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use super::{
     bootstrap::Bootstrap,
     control::{ControlClient, LocalNode},
     log_survey::fetch_report,
+    peer_calls::{AddressPolicy, distinct_urls},
 };
 use crate::runtime::blocking::block_in_place;
 
@@ -64,10 +65,8 @@ impl QuorumCheck {
             return false;
         };
 
-        let mut urls = BTreeSet::from_iter(self.bootstrap.discovery_urls().await);
-        for member in identity.members.values() {
-            urls.extend(member.peer_urls.iter().cloned());
-        }
+        let discovered = self.bootstrap.discovery_urls().await;
+        let urls = distinct_urls(&identity.members, AddressPolicy::Current, discovered);
 
         let mut responses = FuturesUnordered::new();
         for url in &urls {

@@ -7,7 +7,11 @@ use std::{sync::Arc, time::Duration};
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 
-use super::{control::ControlClient, versions::MemberVersions};
+use super::{
+    control::ControlClient,
+    peer_calls::{AddressPolicy, Peer, ask_all},
+    versions::MemberVersions,
+};
 use crate::{
     consensus::peer::stated_versions::StatedVersions,
     consensus::raft::Raft,
@@ -110,10 +114,8 @@ impl VersionTracker {
         let ids: Vec<u64> = members.iter().map(|(id, _)| *id).collect();
         self.versions.lock().retain_answers(&ids);
 
-        let calls = members
-            .iter()
-            .map(|(id, member)| self.poll_member(*id, member));
-        futures::future::join_all(calls).await;
+        let policy = AddressPolicy::CurrentAndFormer;
+        ask_all(&members, policy, |peer| self.poll_member(peer)).await;
     }
 
     fn members_to_poll(&self) -> Vec<(u64, Member)> {
@@ -125,18 +127,19 @@ impl VersionTracker {
             .collect()
     }
 
-    async fn poll_member(&self, id: u64, member: &Member) {
-        for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
-            // `seen` is the responding node's identity, and `speaks` its range of versions.
-            if let Ok(hello) = self.client.hello(url).await
-                && hello.seen.cluster_id == Some(self.cluster_id)
-                && hello.seen.node_id == id
-            {
-                let version = hello.speaks.protocol;
-                self.versions.lock().record_answer(id, version);
-                return self.publish();
-            }
+    /// Records the version of a member as soon as it responds. `None` if it does not respond at
+    /// this address.
+    async fn poll_member(&self, peer: Peer) -> Option<()> {
+        // `seen` is the responding node's identity, and `speaks` its range of versions.
+        let hello = self.client.hello(&peer.url).await.ok()?;
+        if hello.seen.cluster_id != Some(self.cluster_id) || hello.seen.node_id != peer.id {
+            return None;
         }
+
+        let version = hello.speaks.protocol;
+        self.versions.lock().record_answer(peer.id, version);
+        self.publish();
+        Some(())
     }
 
     /// Passes the cluster's version on to the layers below.

@@ -9,11 +9,13 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use kv_proto::cluster::Event;
 
 use super::{EVENTS_RPC, Overview, messages::SharedEvents};
-use crate::consensus::raft::roles::RoleWatcher;
+use crate::{
+    cluster::peer_calls::{AddressPolicy, ask_all},
+    consensus::raft::roles::RoleWatcher,
+};
 
 /// Timeout for the response of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,23 +37,20 @@ impl Overview {
     async fn exchange_events(&self) {
         let identity = self.0.node.identity();
         let timeline = self.0.node.instruments().timeline();
-        let request = SharedEvents {
+        let request = &SharedEvents {
             cluster_id: identity.cluster_id,
             events: timeline.shared_events(),
         };
 
-        let mut peers = self.members();
-        peers.remove(&identity.member_id);
-        let urls = peers
-            .values()
-            .filter_map(|(member, _is_voter)| member.address());
-        let calls = urls.map(|url| {
-            self.0
-                .client
-                .call::<Vec<Event>>(url, EVENTS_RPC, &request, RESPONSE_TIMEOUT)
-        });
+        let client = &self.0.client;
+        let members = self.other_members();
+        let responses = ask_all(&members, AddressPolicy::Expected, |peer| async move {
+            let call = client.call::<Vec<Event>>(&peer.url, EVENTS_RPC, request, RESPONSE_TIMEOUT);
+            call.await.ok()
+        })
+        .await;
 
-        for events in join_all(calls).await.into_iter().flatten() {
+        for events in responses {
             timeline.merge(events);
         }
     }

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -14,6 +13,7 @@ use super::{
     evidence::{BUCKET_DURATION, RequestRates},
     units::millis,
 };
+use crate::cluster::peer_calls::{AddressPolicy, ask_all};
 
 /// Timeout for the response of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,25 +31,21 @@ impl Overview {
     /// The request rates, oldest period first. Omits periods in which none of the responding
     /// members was running.
     pub(crate) async fn load_history(&self) -> Vec<LoadPeriod> {
-        let identity = self.0.node.identity();
-        let mut peers = self.members();
-        peers.remove(&identity.member_id);
-
-        let requests = peers.iter().map(|(id, (member, _is_voter))| async move {
-            let url = member.address()?;
-            let recipient = (identity.cluster_id, id);
+        let cluster_id = self.0.node.identity().cluster_id;
+        let client = &self.0.client;
+        let members = self.other_members();
+        let responses = ask_all(&members, AddressPolicy::Expected, |peer| async move {
+            let recipient = (cluster_id, peer.id);
             let call =
-                self.0
-                    .client
-                    .call::<RequestRates>(url, LOAD_RPC, &recipient, RESPONSE_TIMEOUT);
+                client.call::<RequestRates>(&peer.url, LOAD_RPC, &recipient, RESPONSE_TIMEOUT);
             timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()
-        });
-        let responses = join_all(requests).await;
+        })
+        .await;
         let local_rates = self.local_request_rates();
 
         let mut periods = Vec::new();
         for bucket in (0..local_rates.len()).rev() {
-            let member_rates = responses.iter().flatten().chain([&local_rates]);
+            let member_rates = responses.iter().chain([&local_rates]);
             let total = member_rates.filter_map(|rates| *rates.get(bucket)?).reduce(
                 |(total_writes, total_reads), (writes, reads)| {
                     (total_writes + writes, total_reads + reads)

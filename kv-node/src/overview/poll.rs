@@ -188,6 +188,16 @@ impl Overview {
             && evidence.is_none_or(|evidence| evidence.member_id == format!("{id:x}"))
     }
 
+    /// All members except this node.
+    pub(super) fn other_members(&self) -> Vec<(u64, Member)> {
+        let local_id = self.0.node.identity().member_id;
+        self.members()
+            .into_iter()
+            .filter(|(id, _)| *id != local_id)
+            .map(|(id, (member, _is_voter))| (id, member))
+            .collect()
+    }
+
     /// The members, and whether each of them votes.
     pub(super) fn members(&self) -> BTreeMap<u64, (Member, bool)> {
         let metrics = self.0.node.inner.raft.server_metrics();

@@ -21,6 +21,7 @@ use crate::{
         bootstrap::Bootstrap,
         control::{CallRegistry, ControlClient, RequestWithLogSummary},
         membership::JoinRejection,
+        peer_calls::{AddressPolicy, ask_all},
     },
     consensus::{
         peer::network::Network,
@@ -114,26 +115,19 @@ impl Running {
         let request = &RequestWithLogSummary::new(&self.term_history, request);
         let (_, election_timeout) = self.settings.raft_timing();
         let call_timeout = election_timeout / 2;
-        let responses = join_all(
-            self.other_members()
-                .into_iter()
-                .map(|(_, peer)| async move {
-                    let call = client.call::<Option<Promise>>(
-                        peer.address()?,
-                        CALL_NAME,
-                        request,
-                        call_timeout,
-                    );
-                    match timeout(call_timeout, call).await {
-                        Ok(Ok(Some(promise))) => Some((promise, peer.name)),
-                        _ => None,
-                    }
-                }),
-        )
+        let members = self.other_members();
+        let promises = ask_all(&members, AddressPolicy::Expected, |peer| async move {
+            let call = client.call::<Option<Promise>>(&peer.url, CALL_NAME, request, call_timeout);
+            let response = timeout(call_timeout, call).await;
+            match response {
+                Ok(Ok(Some(promise))) => Some((promise, peer.name)),
+                _ => None,
+            }
+        })
         .await;
 
         let persisted = persisted_promise(wal, store)?;
-        let (promised, peer) = match responses.into_iter().flatten().max() {
+        let (promised, peer) = match promises.into_iter().max() {
             Some((promised, peer)) if promised > persisted => (promised, peer),
             _ => return Ok(()),
         };
