@@ -11,6 +11,8 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
+use kv_process::internals::durable::sync_dir;
+
 /// The name of the backup file in a data directory that is to be restored from it.
 pub const RESTORE_FILE: &str = "restore.quorate";
 /// The temporary name of the backup. Earlier releases used the same one, so their interrupted
@@ -205,8 +207,4 @@ fn list_file_names(dir: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(dir)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

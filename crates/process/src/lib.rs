@@ -22,6 +22,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod child;
+mod durable;
 pub mod duration;
 mod event_fields;
 pub mod lifeline;
@@ -55,6 +56,11 @@ use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::Subscriber
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    /// Durable renames and directory syncs.
+    pub mod durable {
+        pub use crate::durable::{parent_dir, rename, sync_dir, sync_dir_if_readable, sync_parent};
+    }
+
     pub use crate::event_fields::event_fields;
     pub use crate::line_queue::LineQueue;
     pub use crate::srv::urls as srv_urls;

@@ -18,6 +18,8 @@ use rustix::{
     process::{geteuid, umask},
 };
 
+use crate::durable;
+
 /// The permission bits of all users but the owner.
 const NON_OWNER_BITS: u32 = 0o077;
 const ROOT_UID: u32 = 0;
@@ -126,9 +128,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
 
-    fs::rename(&temp_path, path)?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    durable::rename(&temp_path, path)
 }
 
 /// Creates a directory that only this user can access, unless it exists.

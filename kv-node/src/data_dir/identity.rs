@@ -16,7 +16,7 @@ use std::{
 };
 
 use kv_backup::{RESTORE_FILE, internals::PendingRestore};
-use kv_process::internals::deny_other_users;
+use kv_process::internals::{deny_other_users, durable};
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -500,7 +500,7 @@ fn remove_log_files(log: &Path) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    File::open(log)?.sync_all()
+    durable::sync_dir(log)
 }
 
 /// Makes a data directory private. An earlier release, or the user who created it, may have left it

@@ -19,7 +19,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use kv_process::private;
+use kv_process::{internals::durable, private};
 use kv_wal::internals::incidents::{exists, record_if_failed};
 
 /// The log in a data directory, or the link to it.
@@ -243,11 +243,7 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
 
     // Sync the parent of each directory that was just created.
     let mut parents = dir.ancestors().skip(1).take(missing_count);
-    parents.try_for_each(|parent| match File::open(parent) {
-        // A user may be allowed to create a directory, but not to read its parent.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        parent => parent?.sync_all(),
-    })
+    parents.try_for_each(durable::sync_dir_if_readable)
 }
 
 /// Replaces `link_path` with a link to `target`. A crash midway leaves `link_path` missing, and the
@@ -260,5 +256,5 @@ fn replace_with_link(link_path: &Path, target: &Path) -> io::Result<()> {
     }
 
     symlink(target, link_path)?;
-    File::open(link_path.parent().unwrap_or(link_path))?.sync_all()
+    durable::sync_parent(link_path)
 }

@@ -31,6 +31,7 @@ use std::{
     time::Instant,
 };
 
+use kv_process::internals::durable;
 use kv_wal::internals::incidents::{self, record_if_failed};
 use parking_lot::Mutex;
 
@@ -472,7 +473,7 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<PathBuf> {
         let target = parent.join(target);
         if !target.try_exists()? {
             fs::rename(dir, &target)?;
-            File::open(parent)?.sync_all()?;
+            durable::sync_dir(parent)?;
             return Ok(target);
         }
         number += 1;

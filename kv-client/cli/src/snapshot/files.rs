@@ -1,10 +1,11 @@
 //! File operations that the snapshot commands share, and their errors.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use kv_backup::BackupError;
+use kv_process::internals::durable;
 
 use crate::exit::{Exit, Failure};
 
@@ -18,14 +19,7 @@ pub(super) fn append_extension(file: &Path, extension: &str) -> PathBuf {
 
 /// Renames a complete file, so that a power failure leaves either the old file or the new one.
 pub(super) fn rename_durably(temp_path: &Path, file: &Path) -> Result<(), Failure> {
-    let renamed = fs::rename(temp_path, file).and_then(|()| sync_parent(file));
-    renamed.map_err(|error| write_failure(file, &error))
-}
-
-/// Syncs the directory of `file`, which makes its creation or renaming durable.
-pub(super) fn sync_parent(file: &Path) -> io::Result<()> {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    durable::rename(temp_path, file).map_err(|error| write_failure(file, &error))
 }
 
 pub(crate) fn read_failure(file: &Path, error: BackupError) -> Failure {

@@ -11,9 +11,12 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use kv_backup::{BackupError, etcd::Database, internals::supersedes};
-use kv_process::{errln, internals::EscapeControls};
+use kv_process::{
+    errln,
+    internals::{EscapeControls, durable},
+};
 
-use super::files::{append_extension, read_failure, sync_parent, write_failure};
+use super::files::{append_extension, read_failure, write_failure};
 use crate::{
     commands::CommandResult,
     exit::{Exit, Failure},
@@ -121,7 +124,7 @@ fn delete_or_mark_to_keep(
     }
 
     let marker = append_extension(older.path, MARKER_EXTENSION);
-    let marked = File::create_new(&marker).and_then(|_| sync_parent(&marker));
+    let marked = File::create_new(&marker).and_then(|_| durable::sync_parent(&marker));
     marked.map_err(|error| write_failure(&marker, &error))?;
     errln!(
         "warning: keeping {display_path} until you delete it: it may contain writes that later backups lack"

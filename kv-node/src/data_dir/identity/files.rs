@@ -9,13 +9,13 @@
 //! with a serial number. `incidents` collects file errors for the node's status.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Write},
     path::Path,
 };
 
 use kv_backup::RESTORE_FILE;
-use kv_process::private;
+use kv_process::{internals::durable, private};
 use kv_wal::internals::incidents::{self, exists};
 use serde::{Deserialize, de::Error as _};
 
@@ -189,7 +189,7 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
     for name in [COPY_FILE, PRIMARY_FILE] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => File::open(dir)?.sync_all()?,
+            _ => durable::sync_dir(dir)?,
         }
     }
     Ok(())

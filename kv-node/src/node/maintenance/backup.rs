@@ -30,7 +30,7 @@ use kv_backup::{
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
-use kv_process::internals::{EscapeControls, inherit_panic_handling};
+use kv_process::internals::{EscapeControls, durable, inherit_panic_handling};
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
@@ -512,7 +512,7 @@ impl Backup {
         let backup = self.dir.join(RESTORE_FILE);
         // Make this removal durable first. If a crash brought the backup back without its companion
         // files, it would count as a different backup.
-        let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
+        let removed = fs::remove_file(&backup).and_then(|()| durable::sync_dir(&self.dir));
         removed.map_err(|error| RestoreError::File(backup, error))?;
 
         for file in [RestoreChanges::file(&self.dir), Founder::file(&self.dir)] {

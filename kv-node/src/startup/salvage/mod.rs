@@ -28,7 +28,10 @@ use std::{
 };
 
 use kv_backup::internals::BackupOrigin;
-use kv_process::{errln, internals::make_new_files_private};
+use kv_process::{
+    errln,
+    internals::{durable, make_new_files_private},
+};
 
 use self::{
     error::Error, progress::Progress, report::SalvageReport, scratch::ScratchDir,
@@ -158,5 +161,5 @@ fn move_into_place(temp_path: &Path, target: &Path, output_dir: &Path) -> io::Re
         Err(_) if target.symlink_metadata().is_err() => fs::rename(temp_path, target)?,
         result => result?,
     }
-    File::open(output_dir)?.sync_all()
+    durable::sync_dir(output_dir)
 }

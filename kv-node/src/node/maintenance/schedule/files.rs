@@ -16,7 +16,7 @@ use std::{
 };
 
 use kv_backup::{Hash, internals::LogEnd};
-use kv_process::private;
+use kv_process::{internals::durable, private};
 use serde::{Deserialize, Serialize};
 
 const FINGERPRINT_BYTES: usize = 32;
@@ -161,7 +161,7 @@ impl BackupDir {
         for (_, old) in &oldest_first[..delete_count] {
             // Sync the directory before deleting: the node may have stopped before the name of the
             // newest backup was durable.
-            File::open(&self.dir)?.sync_all()?;
+            durable::sync_dir(&self.dir)?;
             fs::remove_file(self.dir.join(&old.name))?;
         }
 
@@ -217,8 +217,7 @@ impl BackupDir {
             index.retain(|indexed| indexed.fingerprint != entry.fingerprint);
             index.push(entry);
         })?;
-        fs::rename(self.partial_path(), file)?;
-        File::open(&self.dir)?.sync_all()
+        durable::rename(&self.partial_path(), &file)
     }
 
     /// Returns a file name for the revision that is free, or that belongs to a backup in the index.
