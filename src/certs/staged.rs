@@ -1,12 +1,14 @@
 //! Replaces several files together, so that a full disk cannot leave a certificate with a key that
 //! does not match it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use kv_process::internals::durable;
 
 /// Files whose new contents wait in temporary files until `commit`. Dropping this value without a
 /// commit deletes the temporary files.
@@ -28,7 +30,7 @@ impl StagedFiles {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Moves the temporary files into place.
+    /// Moves the temporary files into place, durably.
     ///
     /// A server that reloads its files meanwhile keeps its old certificate and key, because it
     /// rejects a pair that does not match.
@@ -36,6 +38,16 @@ impl StagedFiles {
         for path in &self.destinations {
             fs::rename(temporary_path(path), path)
                 .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+
+        // Sync only after all renames, so that a mismatched pair exists as briefly as possible.
+        let parents = self
+            .destinations
+            .iter()
+            .map(|path| durable::parent_dir(path));
+        for dir in BTreeSet::from_iter(parents) {
+            durable::sync_dir_if_readable(dir)
+                .with_context(|| format!("cannot write {}", dir.display()))?;
         }
         Ok(())
     }
