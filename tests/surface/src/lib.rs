@@ -9,6 +9,7 @@
 
 mod command_line;
 mod folding;
+mod global_flags;
 pub mod items;
 mod kind;
 mod listing;

@@ -3,7 +3,6 @@
 //!
 //! A listing names what users can rely on, such as flags, metrics or public items.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -11,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use crate::folding::{Entries, format_entries, parse_entries};
+use crate::global_flags::GlobalFlags;
 use crate::kind::Kind;
 use crate::{shapes, unpublished};
 
@@ -69,12 +69,15 @@ impl Listings {
         current: &Entries,
     ) -> anyhow::Result<()> {
         // The first release with entries of this kind has nothing to be compared with.
-        let additions = if self.entries_by_release(kind)?.is_empty() {
+        let released = self.read_releases(kind)?;
+        let additions = if released.entries_by_version.is_empty() {
             current.clone()
         } else {
             self.validated_additions(kind, current)?
         };
-        create_listing(&self.releases.join(version), kind, &additions)?;
+
+        let listing = released.global_flags.fold(&additions, current);
+        create_listing(&self.releases.join(version), kind, &listing)?;
         self.write_unreleased(kind, current)
     }
 
@@ -92,7 +95,12 @@ impl Listings {
         if additions.is_empty() {
             return Ok(());
         }
-        create_listing(&self.unreleased, kind, &additions)
+        let global_flags = self.read_releases(kind)?.global_flags;
+        create_listing(
+            &self.unreleased,
+            kind,
+            &global_flags.fold(&additions, current),
+        )
     }
 
     /// Checks that these libraries, which are never published, have only released public items.
@@ -107,7 +115,9 @@ impl Listings {
     /// Fails unless the unreleased listing has exactly the additions in `current`.
     fn compare(&self, kind: Kind, current: &Entries) -> anyhow::Result<()> {
         let additions = self.validated_additions(kind, current)?;
-        let listed = read_listing(&self.unreleased, kind)?;
+        let listed = self
+            .read_releases(kind)?
+            .expand(read_listing(&self.unreleased, kind)?);
 
         let added = additions
             .difference(&listed)
@@ -129,7 +139,11 @@ impl Listings {
     /// The entries that no release has. Fails if a released entry is missing, or if `shapes`
     /// finds an exhaustive type that is new or has changed. Such changes cannot be listed.
     fn validated_additions(&self, kind: Kind, current: &Entries) -> anyhow::Result<Entries> {
-        let listings = self.entries_by_release(kind)?;
+        let Releases {
+            entries_by_version: listings,
+            entries: released,
+            ..
+        } = self.read_releases(kind)?;
         let file = kind.file_name();
         ensure!(
             !listings.is_empty(),
@@ -137,7 +151,6 @@ impl Listings {
             self.releases.display()
         );
 
-        let released: Entries = listings.values().flatten().cloned().collect();
         // A shape lists all members of an exhaustive type, or the required ones of a trait.
         if matches!(kind, Kind::Shapes) {
             shapes::compare(&released, current)?;
@@ -160,24 +173,58 @@ impl Listings {
         Ok(current - &released)
     }
 
-    /// The entries of this kind that each release added, without the releases that added none.
-    fn entries_by_release(&self, kind: Kind) -> anyhow::Result<BTreeMap<String, Entries>> {
-        let mut listings = BTreeMap::new();
+    /// Reads the listings of this kind, from the oldest release to the newest.
+    fn read_releases(&self, kind: Kind) -> anyhow::Result<Releases> {
+        let mut releases = Releases::default();
+        for version in self.versions()? {
+            let entries = releases.expand(read_listing(&self.releases.join(&version), kind)?);
+            if !entries.is_empty() {
+                releases.entries_by_version.push((version, entries));
+            }
+        }
+        Ok(releases)
+    }
+
+    /// The numbers of all releases, in ascending order.
+    fn versions(&self) -> anyhow::Result<Vec<String>> {
+        let mut versions = Vec::new();
         if !self.releases.exists() {
-            return Ok(listings);
+            return Ok(versions);
         }
 
         let context = || format!("cannot read {}", self.releases.display());
         for release in fs::read_dir(&self.releases).with_context(context)? {
-            let release = release.with_context(context)?;
-            listings.insert(
-                release.file_name().display().to_string(),
-                read_listing(&release.path(), kind)?,
-            );
+            let name = release.with_context(context)?.file_name();
+            versions.push(name.display().to_string());
         }
-        listings.retain(|_, entries| !entries.is_empty());
-        Ok(listings)
+        versions.sort_by_cached_key(|version| version_order(version));
+        Ok(versions)
     }
+}
+
+/// What the releases offer of one kind.
+#[derive(Default)]
+struct Releases {
+    /// The entries that each release added, without the releases that added none.
+    entries_by_version: Vec<(String, Entries)>,
+    entries: Entries,
+    global_flags: GlobalFlags,
+}
+
+impl Releases {
+    /// Takes in the next listing, and returns its entries with each global flag under each command.
+    fn expand(&mut self, listing: Entries) -> Entries {
+        let entries = self.global_flags.expand(listing, &self.entries);
+        self.entries.extend(entries.iter().cloned());
+        entries
+    }
+}
+
+/// A key that sorts 0.1.9 before 0.1.10, and 0.2.0-rc1 before 0.2.0.
+fn version_order(version: &str) -> (Vec<Option<u64>>, bool, String) {
+    let (numbers, suffix) = version.split_once('-').unwrap_or((version, ""));
+    let numbers = numbers.split('.').map(|number| number.parse().ok());
+    (numbers.collect(), suffix.is_empty(), suffix.to_owned())
 }
 
 fn create_listing(dir: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
@@ -319,6 +366,70 @@ mod tests {
             let path = listings.releases.join(version).join("items.txt");
             assert_eq!(fs::read_to_string(path).unwrap(), stored);
         }
+    }
+
+    /// These releases were first listed with every global flag under every command. The table has
+    /// the number of lines and the FNV-1a hash of those files, and must never change.
+    #[test]
+    fn folded_releases_expand_to_their_original_listings() {
+        let listings = Listings::new(Path::new(env!("CARGO_MANIFEST_DIR")));
+        for (kind, version, line_count, expected_hash) in [
+            (Kind::Flags, "0.1.1", 1877, 0xa79b_d6ce_352a_5e60),
+            (Kind::Flags, "0.1.2", 338, 0x207c_0976_12dd_f10f),
+            (Kind::Flags, "0.1.3", 1604, 0x4163_9796_511a_d634),
+            (Kind::Flags, "0.1.4", 3, 0x86b3_5deb_5bde_cd24),
+            (Kind::Flags, "0.1.5", 560, 0x23d7_bec7_701e_2da1),
+            (Kind::FlagVariables, "0.1.1", 964, 0x81d7_0336_e677_8f9a),
+            (Kind::FlagVariables, "0.1.2", 161, 0xfd98_9898_46ca_77e3),
+            (Kind::FlagVariables, "0.1.3", 948, 0x1eca_edea_abf6_0ee0),
+            (Kind::FlagVariables, "0.1.5", 243, 0xe32d_4530_7bda_4bfe),
+        ] {
+            let releases = listings.read_releases(kind).unwrap().entries_by_version;
+            let (_, entries) = releases.iter().find(|(name, _)| name == version).unwrap();
+            let bytes = format_entries(entries).into_bytes();
+            let hash = bytes
+                .into_iter()
+                .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+                    (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+                });
+
+            assert_eq!(
+                (entries.len(), hash),
+                (line_count, expected_hash),
+                "{kind:?} {version}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_command_that_loses_a_global_flag_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let listings = Listings::new(dir.path());
+        let first = parse_entries("{client} --a\n{client} includes q get\n");
+        create_listing(&listings.releases.join("1"), Kind::Flags, &first).unwrap();
+
+        let current = parse_entries("q get --a\nq get --b\nq put --a\nq put --b\n");
+        listings.write_unreleased(Kind::Flags, &current).unwrap();
+        listings.compare(Kind::Flags, &current).unwrap();
+        listings.write_release("2", Kind::Flags, &current).unwrap();
+        let second = fs::read_to_string(listings.releases.join("2/flags.txt")).unwrap();
+        assert_eq!(second, "{client} --b\n{client} includes q put\n");
+
+        for entry in &current {
+            let version = if entry == "q get --a" { 1 } else { 2 };
+            let mut without_entry = current.clone();
+            without_entry.remove(entry);
+            assert_eq!(
+                error_details(listings.compare(Kind::Flags, &without_entry)),
+                [format!("  {version}/flags.txt: {entry}")]
+            );
+        }
+    }
+
+    #[test]
+    fn versions_are_ordered_by_their_numbers() {
+        let versions = ["0.1.9", "0.1.10", "0.2.0-rc1", "0.2.0"];
+        assert!(versions.is_sorted_by_key(|version| version_order(version)));
     }
 
     #[test]
