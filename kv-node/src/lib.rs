@@ -145,6 +145,18 @@ pub mod internals {
         telemetry::audit::AuditOptions,
     };
 
+    /// The tables from which the reference is generated.
+    pub mod reference {
+        pub use crate::{
+            api::{
+                REST_ERRORS,
+                errors::table::{ERRORS, ErrorInfo, ExecutionStatus},
+            },
+            cli::etcd_flags::{EtcdFlag, FLAGS as ETCD_FLAGS, ValuePolicy},
+            telemetry::catalog::METRICS,
+        };
+    }
+
     /// The settings that flags describe.
     pub fn settings(args: crate::cli::Args) -> Result<Settings, crate::cli::ConfigError> {
         args.into_settings()

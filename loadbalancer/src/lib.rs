@@ -71,4 +71,10 @@ pub mod cli {
 pub mod internals {
     pub use crate::config::Settings;
     pub use crate::flags::AllFlags;
+
+    /// The tables from which the reference is generated.
+    pub mod reference {
+        pub use crate::response::error::{ErrorRow, all_errors};
+        pub use crate::stats::prometheus::all_metrics;
+    }
 }

@@ -33,6 +33,15 @@ pub(super) fn inline_code(word: &str) -> String {
     format!("`{word}`")
 }
 
+/// Formats each word as code.
+pub(super) fn code_list(words: &[impl AsRef<str>], separator: &str) -> String {
+    let spans: Vec<_> = words
+        .iter()
+        .map(|word| inline_code(word.as_ref()))
+        .collect();
+    spans.join(separator)
+}
+
 /// Converts text into Markdown paragraphs. Consecutive preformatted ones become one code block.
 pub(super) fn paragraphs(plain: &str) -> Vec<String> {
     let paragraphs: Vec<_> = plain.trim().split_terminator("\n\n").collect();

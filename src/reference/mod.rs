@@ -1,12 +1,17 @@
-//! The reference of commands, flags and variables, and the man pages, all from clap's tree of
-//! commands.
+//! The pages of the reference that the code itself provides. Commands, flags, variables and the man
+//! pages come from clap's tree of commands. Errors, metrics and etcd's flags come from the tables
+//! that the crates export in their `internals` modules.
 //!
 //! These are tests, because no other crate can see the commands, and the program does not need the
 //! code. `scripts/reference` runs them.
 
 mod commands;
+mod errors;
+mod etcd_flags;
 mod man;
 mod markdown;
+mod metrics;
+mod template;
 mod variables;
 
 use std::{env, fs, path::Path};
@@ -124,6 +129,21 @@ fn the_page_of_commands_is_current() {
 #[test]
 fn the_page_of_variables_is_current() {
     check_or_write_page("variables.md", &variables::render_page(&command_tree()));
+}
+
+#[test]
+fn the_page_of_errors_is_current() {
+    check_or_write_page("errors.md", &errors::render_page());
+}
+
+#[test]
+fn the_page_of_metrics_is_current() {
+    check_or_write_page("metrics.md", &metrics::render_page());
+}
+
+#[test]
+fn the_page_of_etcd_flags_is_current() {
+    check_or_write_page("etcd-flags.md", &etcd_flags::render_page());
 }
 
 #[test]

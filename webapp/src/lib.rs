@@ -93,4 +93,5 @@ pub const BY_NAME: &str = kv_names::internals::BY_NAME;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::flags::AllFlags;
+    pub use crate::request_metrics::METRICS;
 }

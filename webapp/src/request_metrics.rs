@@ -2,9 +2,13 @@
 //! have separate ones.
 
 use http::{Method, StatusCode};
+use metrics::Counter;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
-const REQUESTS_TOTAL: &str = "quorate_web_http_requests_total";
+kv_serve::metric_table! {
+    REQUESTS: Counter["route", "method", "status"] = "quorate_web_http_requests_total",
+        "Requests by route, method and status.";
+}
 
 /// Counts requests. Every label has few values: routes are patterns, not paths.
 pub(crate) struct RequestMetrics {
@@ -14,9 +18,7 @@ pub(crate) struct RequestMetrics {
 impl RequestMetrics {
     pub(crate) fn new() -> RequestMetrics {
         let recorder = PrometheusBuilder::new().build_recorder();
-        metrics::with_local_recorder(&recorder, || {
-            metrics::describe_counter!(REQUESTS_TOTAL, "Requests by route, method and status.");
-        });
+        metrics::with_local_recorder(&recorder, describe);
         RequestMetrics { recorder }
     }
 
@@ -27,15 +29,9 @@ impl RequestMetrics {
             Method::POST => "POST",
             _ => "other",
         };
-        let labels = [
-            ("route", route.to_owned()),
-            ("method", method.to_owned()),
-            ("status", status.as_str().to_owned()),
-        ];
+        let labels = [route, method, status.as_str()].map(str::to_owned);
 
-        metrics::with_local_recorder(&self.recorder, || {
-            metrics::counter!(REQUESTS_TOTAL, &labels).increment(1)
-        });
+        metrics::with_local_recorder(&self.recorder, || REQUESTS.with_labels(labels).increment(1));
     }
 
     /// Renders all metrics in Prometheus' text format.

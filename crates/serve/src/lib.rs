@@ -23,6 +23,7 @@ mod frames;
 mod http_server;
 mod linger;
 mod listener;
+mod metric_table;
 mod observer;
 mod overflow;
 mod response;
@@ -68,6 +69,7 @@ pub mod internals {
         clients::{on_rejected_connection, on_rejected_request, set_startup_gate},
         descriptors::FileBudget,
         fair_pool::on_rejected_reservation,
+        metric_table::{Handle, Metric, MetricInfo, MetricKind},
         observer::RejectionCallback,
         shutdown::shutdown_deadline,
         startup_gate::{GateAction, GatePolicy, StartupGate},

@@ -8,46 +8,51 @@ use kv_proto::internals::ErrorCode;
 
 use crate::hints::{connection_hint, rejection_hint};
 
-/// How a command ended. The numbers are part of the interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Exit {
-    /// 0: done.
-    Ok,
-    /// 1: the server rejected the request, or any other error.
-    Other,
-    /// 2: the command line or the text of a transaction is invalid. Nothing was sent.
-    Usage,
-    /// 3: the key of `get`, or the lease, does not exist.
-    NotFound,
-    /// 4: a compare of `txn` was false, so the failure requests were run; or a conditional `put` or
-    /// an `edit` found the key changed, and wrote nothing.
-    CompareFailed,
-    /// 5: no endpoint reachable, or no leader. Nothing was executed.
-    NoQuorum,
-    /// 6: a read or a login timed out. Nothing was changed.
-    Timeout,
-    /// 7: a write got no response. It may or may not have been executed.
-    OutcomeUnknown,
-    /// The exit code of the command that `lock` ran, or the result of `status --check`.
-    Program(u8),
+/// Defines `Exit` and `EXIT_CODES` from one list, whose comments say what the codes mean.
+macro_rules! exit_codes {
+    ($($(#[doc = $meaning:literal])+ $variant:ident = $code:literal,)*) => {
+        /// How a command ended. The numbers are part of the interface.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Exit {
+            $(#[doc = concat!(" ", $code, ":")] $(#[doc = $meaning])+ $variant,)*
+            /// The exit code of the command that `lock` ran, or the result of `status --check`.
+            Program(u8),
+        }
+
+        impl Exit {
+            /// The numeric exit code of the process.
+            pub fn code(self) -> u8 {
+                match self {
+                    $(Exit::$variant => $code,)*
+                    Exit::Program(code) => code,
+                }
+            }
+        }
+
+        /// Each fixed exit code with its meaning. The reference is generated from this table.
+        pub const EXIT_CODES: &[(Exit, &str)] = &[$((Exit::$variant, concat!($($meaning),+))),*];
+    };
 }
 
-impl Exit {
-    /// The numeric exit code of the process.
-    pub fn code(self) -> u8 {
-        match self {
-            Exit::Ok => 0,
-            Exit::Other => 1,
-            Exit::Usage => 2,
-            Exit::NotFound => 3,
-            Exit::CompareFailed => 4,
-            Exit::NoQuorum => 5,
-            Exit::Timeout => 6,
-            Exit::OutcomeUnknown => 7,
-            Exit::Program(code) => code,
-        }
-    }
+exit_codes! {
+    /// Done.
+    Ok = 0,
+    /// The server rejected the request, or any other error.
+    Other = 1,
+    /// The command line or the text of a transaction is invalid. Nothing was sent.
+    Usage = 2,
+    /// The key of `get`, or the lease, does not exist.
+    NotFound = 3,
+    /// A compare of `txn` was false, so the failure requests were run; or a conditional `put` or an
+    /// `edit` found the key changed, and wrote nothing.
+    CompareFailed = 4,
+    /// No endpoint reachable, or no leader. Nothing was executed.
+    NoQuorum = 5,
+    /// A read or a login timed out. Nothing was changed.
+    Timeout = 6,
+    /// A write got no response. It may or may not have been executed.
+    OutcomeUnknown = 7,
 }
 
 impl From<Exit> for ExitCode {

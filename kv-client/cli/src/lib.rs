@@ -112,6 +112,7 @@ pub use watch::WatchArgs;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::args::Cli;
+    pub use crate::exit::EXIT_CODES;
     pub use crate::global::Global;
     pub use crate::groups::with_grouped_help;
     pub use crate::help::{

@@ -1,13 +1,8 @@
-//! The table of all errors: gRPC code, text, HTTP status, and whether the request may have been
-//! executed.
-//!
-//! Clients compare etcd's texts, so these are identical byte for byte (see `rpctypes/error.go` of
-//! etcd 3.5). Texts that etcd does not have begin with `quorate:`. An error with an unknown outcome
-//! never looks like one that is safe to retry.
+//! Why an API call can fail, and which row of [`table`] its client gets in each case.
 
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue};
 use kv_core::{AuthError, StandbyError, internals::QuotaViolation};
-use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME, messages};
+use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use kv_store::{EngineError, ReadError, StoreFault};
 use tonic::{Code, Status, metadata::MetadataMap};
 
@@ -20,9 +15,11 @@ use crate::{
 
 mod cluster;
 mod quota;
+pub(crate) mod table;
 pub(crate) mod transport;
 
 pub(crate) use cluster::MaintenanceError;
+pub(crate) use table::{ErrorInfo, ExecutionStatus};
 
 /// Why an API call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,224 +151,43 @@ impl From<StoreFault> for ApiError {
     }
 }
 
-/// Whether a failed request may have been executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExecutionStatus {
-    /// The request has certainly had no effect, so it can be retried.
-    NotExecuted,
-    /// The request may have been executed, or may still be: check before retrying.
-    Unknown,
-}
-
-impl ExecutionStatus {
-    /// The value of `outcome` in the REST API.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            ExecutionStatus::NotExecuted => "not executed",
-            ExecutionStatus::Unknown => "unknown",
-        }
-    }
-}
-
-/// An error as clients see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ErrorInfo {
-    /// gRPC status code.
-    pub code: Code,
-    /// HTTP status in the REST API.
-    pub http: StatusCode,
-    /// Machine-readable name in the REST API and in the metadata of gRPC.
-    pub name: &'static str,
-    /// The text; etcd's if it has one.
-    pub message: &'static str,
-    /// Whether the request may have been executed.
-    pub executed: ExecutionStatus,
-}
-
-/// Describes an error after which the request was certainly not executed.
-const fn not_executed(
-    code: Code,
-    http: StatusCode,
-    name: &'static str,
-    message: &'static str,
-) -> ErrorInfo {
-    ErrorInfo {
-        code,
-        http,
-        name,
-        message,
-        executed: ExecutionStatus::NotExecuted,
-    }
-}
-
-/// Describes an error after which the outcome of the request is unknown.
-const fn outcome_unknown(name: &'static str, message: &'static str) -> ErrorInfo {
-    let code = Code::Unavailable;
-    let http = StatusCode::GATEWAY_TIMEOUT;
-    ErrorInfo {
-        code,
-        http,
-        name,
-        message,
-        executed: ExecutionStatus::Unknown,
-    }
-}
-
-/// Describes the same error in a call that has written something. Proxies repeat a request after
-/// the status 503, so that status is replaced.
-fn with_unknown_outcome(info: ErrorInfo) -> ErrorInfo {
-    let http = match info.http {
-        StatusCode::SERVICE_UNAVAILABLE => StatusCode::GATEWAY_TIMEOUT,
-        other => other,
-    };
-    ErrorInfo {
-        http,
-        executed: ExecutionStatus::Unknown,
-        ..info
-    }
-}
-
 impl ApiError {
     /// The error as clients see it.
     pub fn info(&self) -> ErrorInfo {
-        use StatusCode as Http;
-
         match self {
             ApiError::Refused(error) => core_error_info(*error),
             ApiError::Propose(error) => propose_error_info(*error),
             ApiError::Read(error) => read_barrier_error_info(*error),
             ApiError::Membership(error) => cluster::change_error_info(error),
             ApiError::Maintenance(error) => cluster::maintenance_error_info(*error),
-            ApiError::RequestTooLarge => REQUEST_TOO_LARGE,
-            // Not `ResourceExhausted` or 507: clients and proxies retry the gateway's 429, and
-            // count a 5xx against the node.
-            ApiError::PrefixQuotaExceeded(_) => not_executed(
-                Code::FailedPrecondition,
-                Http::CONFLICT,
-                "prefix_quota_exceeded",
-                messages::PREFIX_QUOTA_EXCEEDED,
-            ),
-            ApiError::ReservedRole => not_executed(
-                Code::InvalidArgument,
-                Http::BAD_REQUEST,
-                "reserved_role",
-                "quorate: this role name is reserved for prefix quotas",
-            ),
-            ApiError::TooManyLeases => not_executed(
-                Code::ResourceExhausted,
-                Http::TOO_MANY_REQUESTS,
-                "too_many_leases",
-                messages::TOO_MANY_LEASES,
-            ),
-            // etcd's Go client resumes its watches only after `Unavailable`.
-            ApiError::LoginRequired => not_executed(
-                Code::Unavailable,
-                Http::UNAUTHORIZED,
-                "login_required",
-                "quorate: authentication has changed, log in and watch again",
-            ),
-            ApiError::UnknownCompare => not_executed(
-                Code::InvalidArgument,
-                Http::BAD_REQUEST,
-                "unknown_compare",
-                "quorate: compare with an unknown result or target",
-            ),
-            ApiError::Store(_) => not_executed(
-                Code::Internal,
-                Http::INTERNAL_SERVER_ERROR,
-                "store_failed",
-                "quorate: the store of this node cannot be read, see its log",
-            ),
-            ApiError::NoMemory => TOO_MANY_REQUESTS,
-            ApiError::InterruptedByCompaction => not_executed(
-                Code::Unavailable,
-                Http::SERVICE_UNAVAILABLE,
-                "overtaken",
-                "quorate: the read was interrupted by compactions, try again",
-            ),
-            ApiError::CatchingUp => not_executed(
-                Code::Unavailable,
-                Http::SERVICE_UNAVAILABLE,
-                "catching_up",
-                messages::CATCHING_UP,
-            ),
-            // The only error after which all releases of etcd's Go client repeat a write.
-            ApiError::NoConnection => not_executed(
-                Code::Unavailable,
-                Http::SERVICE_UNAVAILABLE,
-                "no_connection",
-                messages::NO_CONNECTION,
-            ),
-            // The two login errors avoid etcd's texts: its client library logs in for every stream,
-            // and ends a watch permanently on them.
-            ApiError::LoginWithoutLeader(_) => not_executed(
-                Code::Unavailable,
-                Http::SERVICE_UNAVAILABLE,
-                "no_login",
-                "quorate: a login needs a leader, try again",
-            ),
-            ApiError::Password(PasswordError::TooMany) => not_executed(
-                Code::Unavailable,
-                Http::TOO_MANY_REQUESTS,
-                "too_many_logins",
-                messages::TOO_MANY_LOGINS,
-            ),
-            ApiError::Password(PasswordError::Unavailable) => not_executed(
-                Code::Internal,
-                Http::INTERNAL_SERVER_ERROR,
-                "password_unavailable",
-                "quorate: this node cannot hash passwords now",
-            ),
-            ApiError::PasswordlessUser => not_executed(
-                Code::FailedPrecondition,
-                Http::CONFLICT,
-                "no_password_user",
-                "quorate: the user was created with --no-password, and cannot have a password",
-            ),
-            ApiError::NoSigningKey(_) => not_executed(
-                Code::FailedPrecondition,
-                Http::CONFLICT,
-                "verify_only",
-                "quorate: this node cannot issue tokens: its --auth-token has no priv-key",
-            ),
+            ApiError::RequestTooLarge => table::REQUEST_TOO_LARGE,
+            ApiError::PrefixQuotaExceeded(_) => table::PREFIX_QUOTA_EXCEEDED,
+            ApiError::ReservedRole => table::RESERVED_ROLE,
+            ApiError::TooManyLeases => table::TOO_MANY_LEASES,
+            ApiError::LoginRequired => table::LOGIN_REQUIRED,
+            ApiError::UnknownCompare => table::UNKNOWN_COMPARE,
+            ApiError::Store(_) => table::STORE_FAILED,
+            ApiError::NoMemory => table::TOO_MANY_REQUESTS,
+            ApiError::InterruptedByCompaction => table::OVERTAKEN,
+            ApiError::CatchingUp => table::CATCHING_UP,
+            ApiError::NoConnection => table::NO_CONNECTION,
+            ApiError::LoginWithoutLeader(_) => table::NO_LOGIN,
+            ApiError::Password(PasswordError::TooMany) => table::TOO_MANY_LOGINS,
+            ApiError::Password(PasswordError::Unavailable) => table::PASSWORD_UNAVAILABLE,
+            ApiError::PasswordlessUser => table::NO_PASSWORD_USER,
+            ApiError::NoSigningKey(_) => table::VERIFY_ONLY,
             // In etcd, the lock and election services are clients of the KV service, and the client
             // library drops the gRPC code.
-            ApiError::RefusedInLockService(error) => ErrorInfo {
-                code: Code::Unknown,
-                ..core_error_info(*error)
-            },
-            ApiError::SessionExpired => not_executed(
-                Code::Unknown,
-                Http::CONFLICT,
-                "session_expired",
-                "mutex: session is expired",
-            ),
-            ApiError::NoLeaderKey => not_executed(
-                Code::Unknown,
-                Http::BAD_REQUEST,
-                "leader_missing",
-                "\"leader\" field must be provided",
-            ),
-            ApiError::StreamSortUnsupported => not_executed(
-                Code::Unimplemented,
-                Http::NOT_IMPLEMENTED,
-                "sorted_stream",
-                messages::STREAM_SORT_UNSUPPORTED,
-            ),
-            ApiError::NotElected => not_executed(
-                Code::Unknown,
-                Http::CONFLICT,
-                "not_elected",
-                "election: not leader",
-            ),
-            ApiError::NoLeaderElected => not_executed(
-                Code::Unknown,
-                Http::NOT_FOUND,
-                "no_leader_elected",
-                "election: no leader",
-            ),
-            ApiError::UnexpectedResponse => UNEXPECTED_RESPONSE,
-            ApiError::AfterWrite(error) => with_unknown_outcome(error.info()),
+            ApiError::RefusedInLockService(error) => {
+                core_error_info(*error).with_code(Code::Unknown)
+            }
+            ApiError::SessionExpired => table::SESSION_EXPIRED,
+            ApiError::NoLeaderKey => table::LEADER_MISSING,
+            ApiError::StreamSortUnsupported => table::SORTED_STREAM,
+            ApiError::NotElected => table::NOT_ELECTED,
+            ApiError::NoLeaderElected => table::NO_LEADER_ELECTED,
+            ApiError::UnexpectedResponse => table::UNEXPECTED_RESPONSE,
+            ApiError::AfterWrite(error) => error.info().with_unknown_outcome(),
         }
     }
 
@@ -392,74 +208,25 @@ impl ApiError {
 }
 
 fn core_error_info(error: kv_core::Error) -> ErrorInfo {
-    use StatusCode as Http;
     use kv_core::Error;
 
-    let invalid =
-        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
-
     match error {
-        Error::EmptyKey => invalid("empty_key", messages::EMPTY_KEY),
-        Error::ValueProvided => invalid("value_provided", "etcdserver: value is provided"),
-        Error::LeaseProvided => invalid("lease_provided", "etcdserver: lease is provided"),
-        Error::TooManyOps => invalid("too_many_operations", messages::TOO_MANY_OPERATIONS),
-        Error::DuplicateKey => invalid("duplicate_key", messages::DUPLICATE_KEY),
-        Error::InvalidSortOption => {
-            invalid("invalid_sort_option", "etcdserver: invalid sort option")
-        }
-        Error::KeyNotFound => not_executed(
-            Code::InvalidArgument,
-            Http::NOT_FOUND,
-            "key_not_found",
-            "etcdserver: key not found",
-        ),
-        Error::LeaseNotFound => not_executed(
-            Code::NotFound,
-            Http::NOT_FOUND,
-            "lease_not_found",
-            messages::LEASE_NOT_FOUND,
-        ),
-        Error::LeaseExists => not_executed(
-            Code::FailedPrecondition,
-            Http::CONFLICT,
-            "lease_exists",
-            "etcdserver: lease already exists",
-        ),
-        Error::NoSpace => NO_SPACE,
-        Error::Corrupt => not_executed(
-            Code::DataLoss,
-            Http::INTERNAL_SERVER_ERROR,
-            "corrupt",
-            messages::CORRUPT,
-        ),
-        Error::TooManyAlarms => not_executed(
-            Code::ResourceExhausted,
-            Http::TOO_MANY_REQUESTS,
-            "too_many_alarms",
-            "quorate: too many alarms",
-        ),
-        Error::NestedTooDeep => invalid(
-            "nested_too_deep",
-            "quorate: transactions are nested too deeply",
-        ),
-        Error::LeaseTtlTooLarge => not_executed(
-            Code::OutOfRange,
-            Http::BAD_REQUEST,
-            "lease_ttl_too_large",
-            "etcdserver: too large lease TTL",
-        ),
-        Error::Compacted => not_executed(
-            Code::OutOfRange,
-            Http::GONE,
-            "compacted",
-            messages::COMPACTED,
-        ),
-        Error::FutureRevision => not_executed(
-            Code::OutOfRange,
-            Http::BAD_REQUEST,
-            "future_revision",
-            messages::FUTURE_REVISION,
-        ),
+        Error::EmptyKey => table::EMPTY_KEY,
+        Error::ValueProvided => table::VALUE_PROVIDED,
+        Error::LeaseProvided => table::LEASE_PROVIDED,
+        Error::TooManyOps => table::TOO_MANY_OPERATIONS,
+        Error::DuplicateKey => table::DUPLICATE_KEY,
+        Error::InvalidSortOption => table::INVALID_SORT_OPTION,
+        Error::KeyNotFound => table::KEY_NOT_FOUND,
+        Error::LeaseNotFound => table::LEASE_NOT_FOUND,
+        Error::LeaseExists => table::LEASE_EXISTS,
+        Error::NoSpace => table::NO_SPACE,
+        Error::Corrupt => table::CORRUPT,
+        Error::TooManyAlarms => table::TOO_MANY_ALARMS,
+        Error::NestedTooDeep => table::NESTED_TOO_DEEP,
+        Error::LeaseTtlTooLarge => table::LEASE_TTL_TOO_LARGE,
+        Error::Compacted => table::COMPACTED,
+        Error::FutureRevision => table::FUTURE_REVISION,
         Error::Auth(error) => auth_error_info(error),
         Error::Standby(error) => standby_error_info(error),
     }
@@ -473,181 +240,61 @@ impl ApiError {
 }
 
 fn standby_error_info(error: StandbyError) -> ErrorInfo {
-    use StatusCode as Http;
-    let conflict =
-        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
-
     match error {
-        StandbyError::NotPromoted => not_executed(
-            Code::FailedPrecondition,
-            Http::SERVICE_UNAVAILABLE,
-            "not_promoted",
-            messages::NOT_PROMOTED,
-        ),
-        StandbyError::NotStandby => {
-            conflict("not_standby", "quorate: this cluster is not a standby")
-        }
-        StandbyError::NotEmpty => conflict(
-            "not_empty",
-            "quorate: this cluster already contains data, so it cannot become a standby",
-        ),
-        StandbyError::OtherRevision => conflict(
-            "other_revision",
-            "quorate: the standby is at another revision",
-        ),
-        StandbyError::OtherCutover => {
-            conflict("other_cutover", "quorate: another cutover has begun")
-        }
-        StandbyError::Invalid => not_executed(
-            Code::InvalidArgument,
-            Http::BAD_REQUEST,
-            "invalid_copy",
-            "quorate: the copied data is invalid",
-        ),
+        StandbyError::NotPromoted => table::NOT_PROMOTED,
+        StandbyError::NotStandby => table::NOT_STANDBY,
+        StandbyError::NotEmpty => table::NOT_EMPTY,
+        StandbyError::OtherRevision => table::OTHER_REVISION,
+        StandbyError::OtherCutover => table::OTHER_CUTOVER,
+        StandbyError::Invalid => table::INVALID_COPY,
     }
 }
 
 fn auth_error_info(error: AuthError) -> ErrorInfo {
-    use StatusCode as Http;
-    let invalid =
-        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
-    let conflict =
-        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
-    let unauthorized = |code, name, message| not_executed(code, Http::UNAUTHORIZED, name, message);
-
     match error {
-        AuthError::RootUserMissing => {
-            conflict("root_user_not_exist", messages::ROOT_USER_NOT_EXIST)
-        }
-        AuthError::RootRoleMissing => {
-            conflict("root_role_not_exist", messages::ROOT_ROLE_NOT_EXIST)
-        }
-        AuthError::InvalidManagement => invalid(
-            "invalid_auth_management",
-            "etcdserver: invalid auth management",
-        ),
-        AuthError::UserEmpty => {
-            unauthorized(Code::InvalidArgument, "user_empty", messages::USER_EMPTY)
-        }
-        AuthError::UserExists => conflict("user_exists", "etcdserver: user name already exists"),
-        AuthError::UserNotFound => conflict("user_not_found", "etcdserver: user name not found"),
-        AuthError::RoleEmpty => invalid("role_empty", "etcdserver: role name is empty"),
-        AuthError::RoleExists => conflict("role_exists", "etcdserver: role name already exists"),
-        AuthError::RoleNotFound => conflict("role_not_found", "etcdserver: role name not found"),
-        AuthError::RoleNotGranted => conflict(
-            "role_not_granted",
-            "etcdserver: role is not granted to the user",
-        ),
-        AuthError::PermissionNotGiven => {
-            invalid("permission_not_given", "etcdserver: permission not given")
-        }
-        AuthError::PermissionNotGranted => conflict(
-            "permission_not_granted",
-            "etcdserver: permission is not granted to the role",
-        ),
-        AuthError::PermissionDenied => not_executed(
-            Code::PermissionDenied,
-            Http::FORBIDDEN,
-            "permission_denied",
-            messages::PERMISSION_DENIED,
-        ),
-        AuthError::OldRevision => unauthorized(
-            Code::InvalidArgument,
-            "old_auth_revision",
-            messages::OLD_AUTH_REVISION,
-        ),
-        AuthError::NotEnabled => conflict("auth_not_enabled", messages::AUTH_NOT_ENABLED),
-        AuthError::Failed => unauthorized(
-            Code::InvalidArgument,
-            "authentication_failed",
-            messages::AUTHENTICATION_FAILED,
-        ),
-        AuthError::InvalidToken => unauthorized(
-            Code::Unauthenticated,
-            "invalid_auth_token",
-            messages::INVALID_AUTH_TOKEN,
-        ),
+        AuthError::RootUserMissing => table::ROOT_USER_NOT_EXIST,
+        AuthError::RootRoleMissing => table::ROOT_ROLE_NOT_EXIST,
+        AuthError::InvalidManagement => table::INVALID_AUTH_MANAGEMENT,
+        AuthError::UserEmpty => table::USER_EMPTY,
+        AuthError::UserExists => table::USER_EXISTS,
+        AuthError::UserNotFound => table::USER_NOT_FOUND,
+        AuthError::RoleEmpty => table::ROLE_EMPTY,
+        AuthError::RoleExists => table::ROLE_EXISTS,
+        AuthError::RoleNotFound => table::ROLE_NOT_FOUND,
+        AuthError::RoleNotGranted => table::ROLE_NOT_GRANTED,
+        AuthError::PermissionNotGiven => table::PERMISSION_NOT_GIVEN,
+        AuthError::PermissionNotGranted => table::PERMISSION_NOT_GRANTED,
+        AuthError::PermissionDenied => table::PERMISSION_DENIED,
+        AuthError::OldRevision => table::OLD_AUTH_REVISION,
+        AuthError::NotEnabled => table::AUTH_NOT_ENABLED,
+        AuthError::Failed => table::AUTHENTICATION_FAILED,
+        AuthError::InvalidToken => table::INVALID_AUTH_TOKEN,
     }
 }
 
 fn propose_error_info(error: ProposeError) -> ErrorInfo {
     match error {
-        ProposeError::NoLeader => NO_LEADER,
-        ProposeError::TooManyRequests => TOO_MANY_REQUESTS,
-        ProposeError::Stopped => STOPPED,
-        ProposeError::TooLarge => REQUEST_TOO_LARGE,
-        ProposeError::NoSpace => NO_SPACE,
-        ProposeError::NotUnderstood => not_executed(
-            Code::Unimplemented,
-            StatusCode::NOT_IMPLEMENTED,
-            "not_understood",
-            "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes",
-        ),
-        ProposeError::WrongAnswer => UNEXPECTED_RESPONSE,
-        ProposeError::TimedOut => outcome_unknown("timed_out", "etcdserver: request timed out"),
-        ProposeError::LeaderLost => outcome_unknown(
-            "leader_lost",
-            "etcdserver: request timed out, possibly due to previous leader failure",
-        ),
-        ProposeError::ConnectionLost => outcome_unknown(
-            "connection_lost",
-            "etcdserver: request timed out, possibly due to connection lost",
-        ),
+        ProposeError::NoLeader => table::NO_LEADER,
+        ProposeError::TooManyRequests => table::TOO_MANY_REQUESTS,
+        ProposeError::Stopped => table::STOPPED,
+        ProposeError::TooLarge => table::REQUEST_TOO_LARGE,
+        ProposeError::NoSpace => table::NO_SPACE,
+        ProposeError::NotUnderstood => table::NOT_UNDERSTOOD,
+        ProposeError::WrongAnswer => table::UNEXPECTED_RESPONSE,
+        ProposeError::TimedOut => table::WRITE_TIMED_OUT,
+        ProposeError::LeaderLost => table::LEADER_LOST,
+        ProposeError::ConnectionLost => table::CONNECTION_LOST,
     }
 }
 
 fn read_barrier_error_info(error: ReadBarrierError) -> ErrorInfo {
     match error {
-        ReadBarrierError::NoLeader => NO_LEADER,
-        ReadBarrierError::TooManyRequests => TOO_MANY_REQUESTS,
-        ReadBarrierError::Stopped => STOPPED,
-        // Unlike a write, a read that timed out can be retried, because it changed nothing.
-        ReadBarrierError::TimedOut => not_executed(
-            Code::Unavailable,
-            StatusCode::GATEWAY_TIMEOUT,
-            "timed_out",
-            "etcdserver: request timed out",
-        ),
+        ReadBarrierError::NoLeader => table::NO_LEADER,
+        ReadBarrierError::TooManyRequests => table::TOO_MANY_REQUESTS,
+        ReadBarrierError::Stopped => table::STOPPED,
+        ReadBarrierError::TimedOut => table::READ_TIMED_OUT,
     }
 }
-
-const REQUEST_TOO_LARGE: ErrorInfo = not_executed(
-    Code::InvalidArgument,
-    StatusCode::PAYLOAD_TOO_LARGE,
-    "request_too_large",
-    messages::REQUEST_TOO_LARGE,
-);
-const NO_SPACE: ErrorInfo = not_executed(
-    Code::ResourceExhausted,
-    StatusCode::INSUFFICIENT_STORAGE,
-    "no_space",
-    messages::NO_SPACE,
-);
-const UNEXPECTED_RESPONSE: ErrorInfo = ErrorInfo {
-    code: Code::Internal,
-    http: StatusCode::INTERNAL_SERVER_ERROR,
-    name: "wrong_answer",
-    message: "quorate: the response does not match the request: do all nodes run the same release?",
-    executed: ExecutionStatus::Unknown,
-};
-const NO_LEADER: ErrorInfo = not_executed(
-    Code::Unavailable,
-    StatusCode::SERVICE_UNAVAILABLE,
-    "no_leader",
-    messages::NO_LEADER,
-);
-const STOPPED: ErrorInfo = not_executed(
-    Code::Unavailable,
-    StatusCode::SERVICE_UNAVAILABLE,
-    "stopped",
-    "etcdserver: server stopped",
-);
-const TOO_MANY_REQUESTS: ErrorInfo = not_executed(
-    Code::ResourceExhausted,
-    StatusCode::TOO_MANY_REQUESTS,
-    "too_many_requests",
-    messages::TOO_MANY_REQUESTS,
-);
 
 impl ErrorInfo {
     fn to_status(self, message: String) -> Status {
@@ -681,6 +328,7 @@ impl From<ApiError> for Status {
 
 #[cfg(test)]
 mod tests {
+    use http::StatusCode;
     use kv_core::Error;
     use kv_proto::internals::ErrorCode;
 

@@ -9,7 +9,6 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use http::StatusCode;
 use kv_core::{Author, Authorship, KeyRange, KeyWrite};
 use kv_process::time::{self, When};
 use kv_proto::{
@@ -283,7 +282,7 @@ async fn revisions_around(session: &Session, when: When) -> Result<Around, Probl
             time::utc(unix_ms),
             time::utc(now_ms)
         );
-        return Err(Problem::bad_request("future_time", message));
+        return Err(Problem::future_time(message));
     }
 
     // A node that is behind would mistake its last revision for the current one.
@@ -310,7 +309,7 @@ async fn revisions_around(session: &Session, when: When) -> Result<Around, Probl
             revisions.start(),
             revisions.end()
         );
-        Problem::bad_request("time_ambiguous", message)
+        Problem::time_ambiguous(message)
     })
 }
 
@@ -332,7 +331,7 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
         };
         let message =
             format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {hint}");
-        Problem::new(StatusCode::GONE, "time_unknown", message)
+        Problem::time_unknown(message)
     })
 }
 
@@ -371,7 +370,7 @@ async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Resul
     session.read_barrier().await?;
     // A watch may begin with the next revision.
     if revision > session.node().store().revision() + 1 {
-        Err(Problem::bad_request("bad_query", reason))
+        Err(Problem::bad_query(reason))
     } else {
         Ok(revision)
     }

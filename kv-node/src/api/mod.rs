@@ -47,8 +47,8 @@ pub(crate) use admin::version::{EtcdProfile, EtcdVersion, version_route};
 pub(crate) use admission::StartupAdmission;
 use server::switch::Front;
 // The origins and host names that are allowed in requests from browsers.
-pub use web::browsers::Browsers;
 pub(crate) use web::browsers::{OriginError, is_probe};
+pub use web::{browsers::Browsers, problem::REST_ERRORS};
 
 /// The service of a client port. `Front` passes requests below its `path` directly to its `grpc`
 /// service. Its field `rest` is the router for all remaining requests, not only for the REST API.

@@ -11,7 +11,7 @@ use super::error::ConfigError;
 
 /// What happens if a flag has a value that is not in [`EtcdFlag::supported_values`].
 #[derive(Clone, Copy, Debug)]
-enum ValuePolicy {
+pub enum ValuePolicy {
     /// The value is accepted. The text says why it has no effect.
     NoEffect(&'static str),
     /// The value is rejected. The text says why, or what to do instead.
@@ -20,13 +20,15 @@ enum ValuePolicy {
 
 /// An etcd flag.
 #[derive(Debug)]
-struct EtcdFlag {
-    name: &'static str,
+pub struct EtcdFlag {
+    /// The name, without dashes.
+    pub name: &'static str,
     /// Whether it can be given without a value, which means `true`.
     is_switch: bool,
     /// Values that match what a node does anyway.
-    supported_values: &'static [&'static str],
-    on_other_value: ValuePolicy,
+    pub supported_values: &'static [&'static str],
+    /// What happens with any other value.
+    pub on_other_value: ValuePolicy,
 }
 
 /// A flag that takes a value.
@@ -95,7 +97,7 @@ const IGNORED_CATCHUP_ENTRIES: ValuePolicy =
     ValuePolicy::NoEffect("the log keeps what a slow member needs, if there is space");
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
-const FLAGS: &[EtcdFlag] = &[
+pub const FLAGS: &[EtcdFlag] = &[
     switch(
         "initial-election-tick-advance",
         ON,

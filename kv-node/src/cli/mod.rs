@@ -17,7 +17,7 @@ mod audit_flags;
 mod compatibility_flags;
 mod copy_flags;
 mod error;
-mod etcd_flags;
+pub(crate) mod etcd_flags;
 pub mod like_etcd;
 mod log_flags;
 mod member;

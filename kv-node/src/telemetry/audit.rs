@@ -17,22 +17,18 @@ use std::{
 use bytes::Bytes;
 use kv_process::{line_log::LineLog, time};
 use kv_proto::rewrite::Data;
-use metrics::{counter, describe_counter};
 use serde::Serialize;
 
-const DROPPED_LINES: &str = "quorate_audit_dropped_lines_total";
+use super::catalog;
+
 /// Keys and names are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 /// Initial buffer size, which suffices for most lines.
 const LINE_CAPACITY_BYTES: usize = 256;
 
-/// Registers the metric and its description for `/metrics`.
-pub(crate) fn describe() {
-    describe_counter!(
-        DROPPED_LINES,
-        "Lines missing from the audit log, because its disk was slow or failed."
-    );
-    counter!(DROPPED_LINES).increment(0);
+/// Sets initial values, so that `/metrics` shows these series before their first event.
+pub(crate) fn register_metrics() {
+    catalog::AUDIT_DROPPED_LINES.handle().increment(0);
 }
 
 /// `--audit-log` and `--audit-reads`.
@@ -52,7 +48,9 @@ impl AuditOptions {
         let drop_counter = dropped.clone();
         let lines = LineLog::open(&self.path, "audit log", move |dropped_count| {
             drop_counter.fetch_add(dropped_count, Ordering::Relaxed);
-            counter!(DROPPED_LINES).increment(dropped_count);
+            catalog::AUDIT_DROPPED_LINES
+                .handle()
+                .increment(dropped_count);
         })?;
 
         Ok(AuditLog {

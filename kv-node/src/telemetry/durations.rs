@@ -6,46 +6,9 @@ use std::{
 };
 
 use kv_proto::{Method, Service};
-use metrics::{Histogram, describe_histogram, histogram};
+use metrics::Histogram;
 
-const REQUEST_DURATION: &str = "etcd_server_request_duration_seconds";
-pub(super) const RANGE_DURATION: &str = "etcd_server_range_duration_seconds";
-const WATCH_BATCH_DURATION: &str =
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
-pub(super) const WATCH_PER_EVENT_DURATION: &str =
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds";
-const WATCH_CONTROL_DURATION: &str =
-    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
-const WATCH_PROGRESS_DURATION: &str =
-    "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
-
-/// Registers the descriptions for `/metrics`.
-pub(super) fn describe() {
-    describe_histogram!(
-        REQUEST_DURATION,
-        "Duration of calls about keys, leases, alarms and users, over gRPC and the JSON gateway."
-    );
-    describe_histogram!(
-        RANGE_DURATION,
-        "Duration of reading a range from the store, without the wait for the leader."
-    );
-    describe_histogram!(
-        WATCH_BATCH_DURATION,
-        "Duration of converting a batch of events into watch responses, excluding encoding and sending."
-    );
-    describe_histogram!(
-        WATCH_PER_EVENT_DURATION,
-        "Duration of converting a batch of events into watch responses, per event."
-    );
-    describe_histogram!(
-        WATCH_CONTROL_DURATION,
-        "Duration of serving a batch of requests that create or cancel watches, or ask for progress."
-    );
-    describe_histogram!(
-        WATCH_PROGRESS_DURATION,
-        "Duration of creating the periodic progress notifications of a watch stream."
-    );
-}
+use super::catalog;
 
 /// The durations of one type of request. As in etcd, a series appears with its first sample.
 pub(crate) struct RequestDurations {
@@ -81,9 +44,9 @@ impl RequestDurations {
     }
 
     pub(crate) fn record(&self, started_at: Instant, success: bool) {
-        let series = self.by_success[usize::from(success)].get_or_init(
-            || histogram!(REQUEST_DURATION, "type" => self.name.clone(), "success" => success.to_string()),
-        );
+        let series = self.by_success[usize::from(success)].get_or_init(|| {
+            catalog::SERVER_REQUEST_DURATION.with_labels([self.name.clone(), success.to_string()])
+        });
         series.record(started_at.elapsed());
     }
 }
@@ -92,7 +55,7 @@ impl RequestDurations {
 pub(crate) fn record_range(started_at: Instant, success: bool) {
     static BY_SUCCESS: [OnceLock<Histogram>; 2] = [const { OnceLock::new() }; 2];
     let series = BY_SUCCESS[usize::from(success)]
-        .get_or_init(|| histogram!(RANGE_DURATION, "success" => success.to_string()));
+        .get_or_init(|| catalog::SERVER_RANGE_DURATION.with_labels([success.to_string()]));
     series.record(started_at.elapsed());
 }
 
@@ -109,10 +72,10 @@ pub(crate) struct WatchDurations {
 /// The histograms of all watch streams. The metrics recorder must be installed before the first
 /// use.
 pub(crate) static WATCHES: LazyLock<WatchDurations> = LazyLock::new(|| WatchDurations {
-    per_batch: histogram!(WATCH_BATCH_DURATION),
-    per_event: histogram!(WATCH_PER_EVENT_DURATION),
-    control: histogram!(WATCH_CONTROL_DURATION),
-    progress: histogram!(WATCH_PROGRESS_DURATION),
+    per_batch: catalog::WATCH_LOOP_WATCH_STREAM_DURATION.handle(),
+    per_event: catalog::WATCH_LOOP_WATCH_STREAM_DURATION_PER_EVENT.handle(),
+    control: catalog::WATCH_LOOP_CONTROL_STREAM_DURATION.handle(),
+    progress: catalog::WATCH_LOOP_PROGRESS_DURATION.handle(),
 });
 
 impl WatchDurations {

@@ -3,30 +3,13 @@
 //! as in etcd.
 
 use kv_core::{Outcome, Response, internals::LogCommand};
-use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
+use metrics::{Counter, Histogram};
 
-const GRANTED: &str = "etcd_debugging_lease_granted_total";
-const REVOKED: &str = "etcd_debugging_lease_revoked_total";
-const RENEWED: &str = "etcd_debugging_lease_renewed_total";
-const EXPIRED: &str = "etcd_debugging_server_lease_expired_total";
-/// A histogram in seconds, despite its name.
-pub(crate) const TTL: &str = "etcd_debugging_lease_ttl_total";
-
-/// Registers the descriptions for `/metrics`.
-pub(crate) fn describe() {
-    describe_counter!(GRANTED, "Leases granted.");
-    describe_counter!(REVOKED, "Leases revoked, including expired ones.");
-    describe_counter!(
-        RENEWED,
-        "Lease renewals. Only the leader counts all of them."
-    );
-    describe_counter!(EXPIRED, "Leases expired.");
-    describe_histogram!(TTL, "TTLs of granted leases in seconds.");
-}
+use super::catalog;
 
 /// Counts renewals that the leader has handled in memory, without a log entry.
 pub(crate) fn record_renewals(leases: usize) {
-    counter!(RENEWED).increment(leases as u64);
+    catalog::LEASE_RENEWED.handle().increment(leases as u64);
 }
 
 /// Handles for the metrics. They must be created after the recorder is installed.
@@ -41,11 +24,11 @@ pub(crate) struct LeaseMetrics {
 impl LeaseMetrics {
     pub(crate) fn new() -> LeaseMetrics {
         LeaseMetrics {
-            granted: counter!(GRANTED),
-            revoked: counter!(REVOKED),
-            renewed: counter!(RENEWED),
-            expired: counter!(EXPIRED),
-            ttl: histogram!(TTL),
+            granted: catalog::LEASE_GRANTED.handle(),
+            revoked: catalog::LEASE_REVOKED.handle(),
+            renewed: catalog::LEASE_RENEWED.handle(),
+            expired: catalog::SERVER_LEASE_EXPIRED.handle(),
+            ttl: catalog::LEASE_TTL.handle(),
         }
     }
 

@@ -12,14 +12,11 @@ use std::{
 };
 
 use kv_proto::Method;
-use metrics::{
-    Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge,
-    histogram,
-};
+use metrics::{Counter, Histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 
-use super::{durations, leases, operations, scrub};
+use super::{catalog, durations, scrub};
 
 /// How often samples are merged into the buckets of their histograms, so that they do not
 /// accumulate if the metrics are never scraped.
@@ -57,24 +54,6 @@ const fn exponential_buckets<const COUNT: usize>(first: f64) -> [f64; COUNT] {
     bounds
 }
 
-const BACKUP_DURATION: &str = "etcd_disk_backend_snapshot_duration_seconds";
-const CALL_DURATION: &str = "grpc_server_handling_seconds";
-const HEARTBEAT_FAILURES: &str = "etcd_server_heartbeat_send_failures_total";
-const FAILED_READ_INDEXES: &str = "etcd_server_read_indexes_failed_total";
-const SLOW_READ_INDEXES: &str = "etcd_server_slow_read_indexes_total";
-const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
-const SEND_FAILURES: &str = "etcd_network_peer_sent_failures_total";
-const CLIENT_RECEIVED: &str = "etcd_network_client_grpc_received_bytes_total";
-const CLIENT_SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
-const PEER_RECEIVED: &str = "etcd_network_peer_received_bytes_total";
-const PEER_SENT: &str = "etcd_network_peer_sent_bytes_total";
-const ACTIVE_PEERS: &str = "etcd_network_active_peers";
-const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
-const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
-const LEADER_PRIORITY: &str = "quorate_leader_priority";
-const AUTOPILOT_ACTIONS: &str = "quorate_autopilot_actions_total";
-const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
-
 /// Whether the duration of gRPC calls is measured.
 static RECORDS_CALL_DURATIONS: AtomicBool = AtomicBool::new(false);
 /// Set by `install`. It holds `None` if the program has installed its own recorder.
@@ -82,18 +61,17 @@ static RECORDER_HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// Installs the process's recorder; further calls do nothing.
 ///
-/// Handles that the macros of `metrics` create before this call count nothing, so call it first. If
-/// the program has installed its own recorder, that one stays, and `/metrics` does not show its
-/// metrics.
+/// Handles that are created before this call count nothing, so call it first. If the program has
+/// installed its own recorder, that one stays, and `/metrics` does not show its metrics.
 pub(crate) fn install() {
     RECORDER_HANDLE.get_or_init(|| {
         let buckets: [(_, &[f64]); 6] = [
             (Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS),
-            (Matcher::Full(durations::WATCH_PER_EVENT_DURATION.into()), &DURATION_BUCKETS),
-            (Matcher::Full(durations::RANGE_DURATION.into()), &RANGE_BUCKETS),
-            (Matcher::Full(leases::TTL.into()), &TTL_BUCKETS),
-            (Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS),
-            (Matcher::Full(CALL_DURATION.into()), &CALL_BUCKETS),
+            (Matcher::Full(catalog::WATCH_LOOP_WATCH_STREAM_DURATION_PER_EVENT.name().into()), &DURATION_BUCKETS),
+            (Matcher::Full(catalog::SERVER_RANGE_DURATION.name().into()), &RANGE_BUCKETS),
+            (Matcher::Full(catalog::LEASE_TTL.name().into()), &TTL_BUCKETS),
+            (Matcher::Full(catalog::NETWORK_PEER_ROUND_TRIP_TIME.name().into()), &ROUND_TRIP_BUCKETS),
+            (Matcher::Full(catalog::GRPC_SERVER_HANDLING.name().into()), &CALL_BUCKETS),
         ];
         let mut buckets = buckets.into_iter();
         let recorder = buckets
@@ -105,7 +83,8 @@ pub(crate) fn install() {
 
         let handle = recorder.handle();
         metrics::set_global_recorder(recorder).ok()?;
-        describe_process_metrics();
+        catalog::describe();
+        register_process_metrics();
 
         let upkeep_handle = handle.clone();
         let spawn_result = thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
@@ -121,76 +100,24 @@ pub(crate) fn install() {
     });
 }
 
-/// Describes the metrics of the layers below the API.
-fn describe_process_metrics() {
-    describe_histogram!(WAL_SYNC, "Duration of syncing the log to disk.");
-    describe_counter!(LEADER_CHANGES, "Number of leader changes seen.");
-    describe_gauge!(LEADER_PRIORITY, "The leadership priority of this member.");
-    describe_counter!(
-        AUTOPILOT_ACTIONS,
-        "Membership changes made by autopilot while this node was the leader."
-    );
-    describe_histogram!(
-        kv_store::COMMIT_DURATION,
-        "Duration of committing writes to the store's files, including their syncs."
-    );
-    describe_histogram!(
-        ROUND_TRIP,
-        "Round-trip time of a heartbeat to another member."
-    );
-    describe_counter!(
-        SEND_FAILURES,
-        "Heartbeats that another member did not answer."
-    );
-    describe_counter!(
-        CLIENT_RECEIVED,
-        "Bytes of gRPC messages received from clients."
-    );
-    describe_counter!(CLIENT_SENT, "Bytes of gRPC messages sent to clients.");
-    describe_counter!(
-        PEER_RECEIVED,
-        "Bytes of gRPC messages received from another member."
-    );
-    describe_counter!(PEER_SENT, "Bytes of gRPC messages sent to another member.");
-    describe_gauge!(
-        ACTIVE_PEERS,
-        "On the leader, 1 for each member that answers heartbeats, else 0."
-    );
-    describe_counter!(
-        SLOW_APPLIES,
-        "Batches of log entries that took more than 100 ms to apply."
-    );
-    describe_histogram!(BACKUP_DURATION, "Duration of sending or saving a backup.");
-    describe_histogram!(CALL_DURATION, "Duration of gRPC calls.");
-    describe_counter!(
-        HEARTBEAT_FAILURES,
-        "Heartbeats of this leader that a member did not answer."
-    );
-    describe_counter!(
-        FAILED_READ_INDEXES,
-        "Linearizable reads that timed out waiting for a leader."
-    );
-    describe_counter!(
-        SLOW_READ_INDEXES,
-        "Linearizable reads that waited for more than 500 ms before they could begin."
-    );
-
-    super::audit::describe();
-    super::archive_status::describe();
-    durations::describe();
+/// Makes the metrics of the layers below the API appear before their first event.
+fn register_process_metrics() {
+    super::audit::register_metrics();
+    super::archive_status::register_metrics();
     // Creating the handles registers the watch histograms before their first sample.
     std::sync::LazyLock::force(&durations::WATCHES);
-    leases::describe();
-    operations::describe();
-    scrub::describe();
-    super::damage::describe();
-    super::findings::describe();
-    super::instruments::Rejections::describe();
+    scrub::register_metrics();
+    super::damage::register_metrics();
+    super::instruments::Rejections::register_metrics();
 
     // Adding 0 makes a counter appear before its first event.
     slow_applies().increment(0);
-    for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
-        counter!(name).increment(0);
+    for metric in [
+        catalog::SERVER_HEARTBEAT_SEND_FAILURES,
+        catalog::SERVER_READ_INDEXES_FAILED,
+        catalog::SERVER_SLOW_READ_INDEXES,
+    ] {
+        metric.handle().increment(0);
     }
 }
 
@@ -200,30 +127,40 @@ pub(crate) fn record_heartbeat(from: u64, to: u64, round_trip: Option<Duration>)
     let from = format!("{from:x}");
     let to = format!("{to:x}");
     let is_active = if round_trip.is_some() { 1.0 } else { 0.0 };
-    gauge!(ACTIVE_PEERS, "Local" => from, "Remote" => to.clone()).set(is_active);
+    catalog::NETWORK_ACTIVE_PEERS
+        .with_labels([from, to.clone()])
+        .set(is_active);
 
     match round_trip {
-        Some(duration) => histogram!(ROUND_TRIP, "To" => to).record(duration),
+        Some(duration) => catalog::NETWORK_PEER_ROUND_TRIP_TIME
+            .with_labels([to])
+            .record(duration),
         None => {
-            counter!(SEND_FAILURES, "To" => to).increment(1);
-            counter!(HEARTBEAT_FAILURES).increment(1);
+            catalog::NETWORK_PEER_SENT_FAILURES
+                .with_labels([to])
+                .increment(1);
+            catalog::SERVER_HEARTBEAT_SEND_FAILURES
+                .handle()
+                .increment(1);
         }
     }
 }
 
 /// Counts a linearizable read whose read index was slow to arrive or, with `is_failed`, never did.
 pub(crate) fn record_late_read_index(is_failed: bool) {
-    counter!(if is_failed {
-        FAILED_READ_INDEXES
+    let metric = if is_failed {
+        catalog::SERVER_READ_INDEXES_FAILED
     } else {
-        SLOW_READ_INDEXES
-    })
-    .increment(1);
+        catalog::SERVER_SLOW_READ_INDEXES
+    };
+    metric.handle().increment(1);
 }
 
 /// Records how long a backup took.
 pub(crate) fn record_backup_duration(duration: Duration) {
-    histogram!(BACKUP_DURATION).record(duration);
+    catalog::DISK_BACKEND_SNAPSHOT_DURATION
+        .handle()
+        .record(duration);
 }
 
 /// Measures how long the gRPC calls of this process take, as etcd does with `--metrics extensive`.
@@ -235,16 +172,17 @@ pub(crate) fn enable_call_durations() {
 pub(crate) fn call_histogram(method: Method) -> Option<Histogram> {
     install();
     RECORDS_CALL_DURATIONS.load(Ordering::Relaxed).then(|| {
-        histogram!(
-            CALL_DURATION,
-            "grpc_method" => method.name(), "grpc_service" => method.service(), "grpc_type" => method.kind().name()
-        )
+        catalog::GRPC_SERVER_HANDLING.with_labels([
+            method.name(),
+            method.service(),
+            method.kind().name(),
+        ])
     })
 }
 
 /// The counter of batches that were slow to apply.
 pub(crate) fn slow_applies() -> Counter {
-    counter!(SLOW_APPLIES)
+    catalog::SERVER_SLOW_APPLY.handle()
 }
 
 /// The most members whose bytes are counted separately. Far more than a cluster has.
@@ -275,8 +213,8 @@ impl TrafficCounters {
         install();
         let name = format!("{id:x}");
         let traffic: &TrafficCounters = Box::leak(Box::new(TrafficCounters {
-            received: counter!(PEER_RECEIVED, "From" => name.clone()),
-            sent: counter!(PEER_SENT, "To" => name),
+            received: catalog::NETWORK_PEER_RECEIVED_BYTES.with_labels([name.clone()]),
+            sent: catalog::NETWORK_PEER_SENT_BYTES.with_labels([name]),
         }));
         members.insert(id, traffic);
         Some(traffic)
@@ -288,8 +226,8 @@ impl TrafficCounters {
         CLIENTS.get_or_init(|| {
             install();
             TrafficCounters {
-                received: counter!(CLIENT_RECEIVED),
-                sent: counter!(CLIENT_SENT),
+                received: catalog::NETWORK_CLIENT_GRPC_RECEIVED_BYTES.handle(),
+                sent: catalog::NETWORK_CLIENT_GRPC_SENT_BYTES.handle(),
             }
         })
     }
@@ -298,25 +236,25 @@ impl TrafficCounters {
 /// For [`kv_wal::Options::on_sync`]: records the duration of each sync in a histogram.
 pub(crate) fn wal_sync_observer() -> kv_wal::SyncObserver {
     install();
-    let syncs = histogram!(WAL_SYNC);
+    let syncs = catalog::DISK_WAL_FSYNC_DURATION.handle();
     Arc::new(move |duration| syncs.record(duration))
 }
 
 /// Counts leader changes seen by this process.
 pub(crate) fn leader_changes() -> Counter {
     install();
-    counter!(LEADER_CHANGES)
+    catalog::SERVER_LEADER_CHANGES_SEEN.handle()
 }
 
 pub(crate) fn set_leader_priority(priority: u8) {
     install();
-    gauge!(LEADER_PRIORITY).set(priority);
+    catalog::LEADER_PRIORITY.handle().set(priority);
 }
 
 /// Counts autopilot's changes of one kind.
 pub(crate) fn autopilot_actions(action: &'static str) -> Counter {
     install();
-    counter!(AUTOPILOT_ACTIONS, "action" => action)
+    catalog::AUTOPILOT_ACTIONS.with_labels([action])
 }
 
 /// The recorded metrics in Prometheus' text format. Empty if the program has installed its own

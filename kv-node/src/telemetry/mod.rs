@@ -5,6 +5,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | `catalog` | the name, type, labels and help text of every metric |
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
@@ -22,6 +23,7 @@
 
 pub(crate) mod archive_status;
 pub(crate) mod audit;
+pub(crate) mod catalog;
 pub(crate) mod client_id;
 pub(crate) mod damage;
 pub(crate) mod durations;

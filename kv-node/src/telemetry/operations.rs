@@ -4,23 +4,9 @@
 use std::sync::OnceLock;
 
 use kv_core::{Outcome, Response};
-use metrics::{Counter, counter, describe_counter};
+use metrics::Counter;
 
-const PUT: &str = "etcd_mvcc_put_total";
-const DELETE: &str = "etcd_mvcc_delete_total";
-const RANGE: &str = "etcd_mvcc_range_total";
-const TXN: &str = "etcd_mvcc_txn_total";
-
-/// Registers the descriptions for `/metrics`.
-pub(crate) fn describe() {
-    describe_counter!(PUT, "Puts applied by this member.");
-    describe_counter!(DELETE, "Deletions applied by this member.");
-    describe_counter!(RANGE, "Ranges read by this member.");
-    describe_counter!(
-        TXN,
-        "Transactions with several operations applied by this member."
-    );
-}
+use super::catalog;
 
 /// Handles for the Prometheus counters.
 pub(crate) struct OperationCounters {
@@ -45,10 +31,10 @@ impl OperationCounters {
         COUNTERS.get_or_init(|| {
             crate::telemetry::metrics::install();
             OperationCounters {
-                put: counter!(PUT),
-                delete: counter!(DELETE),
-                range: counter!(RANGE),
-                txn: counter!(TXN),
+                put: catalog::MVCC_PUT.handle(),
+                delete: catalog::MVCC_DELETE.handle(),
+                range: catalog::MVCC_RANGE.handle(),
+                txn: catalog::MVCC_TXN.handle(),
             }
         })
     }

@@ -5,10 +5,13 @@ use std::{fs, path::Path};
 
 /// The source of the tables that map each error to its status code and text. Texts in attributes
 /// are for the log and do not count.
-const TABLE_SOURCES: [&str; 2] = [
+const TABLE_SOURCES: [&str; 3] = [
     include_str!("../../src/api/errors.rs"),
     include_str!("../../src/api/errors/cluster.rs"),
+    include_str!("../../src/api/errors/table.rs"),
 ];
+/// Begins the last section of the table, whose errors come from the transport instead of the API.
+const TRANSPORT_HEADING: &str = "// The transport of gRPC.";
 /// The source of the text constants that both the tables and the client library use.
 const MESSAGES_SOURCE: &str = include_str!("../../../crates/proto/src/internals/messages.rs");
 /// The errors of watches, whose texts are in attributes.
@@ -53,7 +56,8 @@ const NOT_TESTED: [(&str, &str); 8] = [
 /// The error texts: all string literals that contain a space.
 fn error_texts() -> Vec<&'static str> {
     let table_lines = TABLE_SOURCES.into_iter().flat_map(|source| {
-        let lines = non_test_lines(source);
+        let before_transport = source.split(TRANSPORT_HEADING).next().unwrap_or_default();
+        let lines = non_test_lines(before_transport);
         lines.filter(|line| {
             !["#[", "//", "tracing::"]
                 .iter()

@@ -20,44 +20,60 @@ use crate::response::body::ProxyBody;
 use crate::response::error_page::{self, Advice};
 use crate::response::grpc_status::{UNKNOWN_OUTCOME_MESSAGE, add_error_code, add_status};
 
-/// Why no backend answered a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProxyError {
-    /// No backend accepted the request: certainly not executed.
-    NotExecuted,
-    /// No node has served a call that is safe to repeat. It is reported with the message after
-    /// which etcd's Go client retries: "there is no connection available".
-    NoConnection,
-    /// The connection broke after the request was sent: the outcome is unknown.
-    Broken,
-    /// The request was sent, but no response came in time: the outcome is unknown.
-    Timeout,
-    /// All backends have reached their limit of requests: not executed.
-    Full,
-    /// The client has reached its limit of writes: not executed.
-    RateLimited,
-    /// No service has the request's path: not executed.
-    NoRoute,
-    /// The folder of static files (`--web-files`) has no such file: not executed.
-    NoFile,
-    /// The request would change a static file: not executed.
-    FileMethodNotAllowed,
-    /// The request's target or host is invalid: not executed.
-    BadTarget,
-    /// A backend could interpret the path as that of another route: not executed.
-    AmbiguousPath,
-    /// The request has already passed through this balancer.
-    Loop,
-    /// The request asks for a tunnel with the method CONNECT.
-    Connect,
-    /// The request body is malformed or ends early: the outcome is unknown.
-    BadBody,
-    /// The request body has a transfer coding that cannot be passed on.
-    UnsupportedTransferCoding,
-    /// gRPC for a service that speaks only HTTP/1.1.
-    GrpcToHttp1Service,
-    /// gRPC over HTTP/1.
-    GrpcOverHttp1,
+/// Defines an enum with a list of its variants, so that the list cannot lack one.
+macro_rules! enum_with_variants {
+    ($(#[$meta:meta])* $vis:vis enum $name:ident { $($(#[$doc:meta])* $variant:ident,)* }) => {
+        $(#[$meta])*
+        $vis enum $name {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl $name {
+            const VARIANTS: &[$name] = &[$($name::$variant),*];
+        }
+    };
+}
+
+enum_with_variants! {
+    /// Why no backend answered a request.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum ProxyError {
+        /// No backend accepted the request: certainly not executed.
+        NotExecuted,
+        /// No node has served a call that is safe to repeat. It is reported with the message after
+        /// which etcd's Go client retries: "there is no connection available".
+        NoConnection,
+        /// The connection broke after the request was sent: the outcome is unknown.
+        Broken,
+        /// The request was sent, but no response came in time: the outcome is unknown.
+        Timeout,
+        /// All backends have reached their limit of requests: not executed.
+        Full,
+        /// The client has reached its limit of writes: not executed.
+        RateLimited,
+        /// No service has the request's path: not executed.
+        NoRoute,
+        /// The folder of static files (`--web-files`) has no such file: not executed.
+        NoFile,
+        /// The request would change a static file: not executed.
+        FileMethodNotAllowed,
+        /// The request's target or host is invalid: not executed.
+        BadTarget,
+        /// A backend could interpret the path as that of another route: not executed.
+        AmbiguousPath,
+        /// The request has already passed through this balancer.
+        Loop,
+        /// The request asks for a tunnel with the method CONNECT.
+        Connect,
+        /// The request body is malformed or ends early: the outcome is unknown.
+        BadBody,
+        /// The request body has a transfer coding that cannot be passed on.
+        UnsupportedTransferCoding,
+        /// gRPC for a service that speaks only HTTP/1.1.
+        GrpcToHttp1Service,
+        /// gRPC over HTTP/1.
+        GrpcOverHttp1,
+    }
 }
 
 /// Format of an error response.
@@ -86,12 +102,48 @@ impl ErrorFormat {
 }
 
 /// How an error is reported in each format.
-struct ErrorMapping {
-    http_status: StatusCode,
-    grpc_code: tonic::Code,
+#[derive(Debug, PartialEq, Eq)]
+pub struct ErrorMapping {
+    /// The status of JSON and of a page.
+    pub http_status: StatusCode,
+    /// The status of a gRPC call.
+    pub grpc_code: tonic::Code,
     /// `not_executed`, or `unknown` if the request may have been executed.
-    outcome: &'static str,
-    message: &'static str,
+    pub outcome: &'static str,
+    /// The text for people.
+    pub message: &'static str,
+}
+
+/// An error as the reference lists it.
+#[derive(Debug)]
+pub struct ErrorRow {
+    /// The variant of `ProxyError`, followed by the kind of backend if the error depends on it.
+    pub case: String,
+    /// The stable identifier.
+    pub name: &'static str,
+    /// The statuses, the outcome and the message.
+    pub mapping: ErrorMapping,
+}
+
+/// Every error of the balancer.
+#[must_use]
+pub fn all_errors() -> Vec<ErrorRow> {
+    let mut rows = Vec::new();
+    for &error in ProxyError::VARIANTS {
+        let [node, web] = [Kind::Node, Kind::Web].map(|kind| ErrorRow {
+            case: format!("{error:?} {kind:?}"),
+            name: error.code(kind),
+            mapping: error.mapping(kind),
+        });
+
+        if node.name == web.name && node.mapping == web.mapping {
+            let case = format!("{error:?}");
+            rows.push(ErrorRow { case, ..node });
+        } else {
+            rows.extend([node, web]);
+        }
+    }
+    rows
 }
 
 impl ProxyError {

@@ -6,7 +6,7 @@ mod certificates;
 mod html;
 mod json;
 mod links;
-mod prometheus;
+pub(crate) mod prometheus;
 mod report;
 pub(crate) mod reporter;
 mod service;

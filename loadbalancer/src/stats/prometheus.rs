@@ -8,6 +8,7 @@
 
 use std::fmt::Display;
 
+use kv_serve::internals::MetricInfo;
 use metrics::{Key, Label};
 use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{
@@ -27,180 +28,296 @@ const NO_SUFFIX: Option<&str> = None;
 type PoolValue = fn(&PoolSnapshot) -> Option<u64>;
 type BackendValue = fn(&BackendSnapshot) -> u64;
 
-/// The name, type, help text and value of each metric of a pool.
-const POOL_METRICS: [(&str, &str, &str, PoolValue); 14] = [
+const POOL_LABELS: &[&str] = &["pool", "service", "route"];
+const BACKEND_LABELS: &[&str] = &["pool", "service", "route", "backend"];
+
+const BUILD_INFO: MetricInfo = MetricInfo::gauge(
+    "quorate_lb_build_info",
+    &["version"],
+    "The version of the balancer.",
+);
+const DRAINING: MetricInfo = MetricInfo::gauge(
+    "quorate_lb_draining",
+    &[],
+    "1 while the balancer is draining.",
+);
+const BACKEND_INFO: MetricInfo = MetricInfo::gauge(
+    "quorate_lb_backend_info",
+    &["pool", "service", "route", "backend", "name"],
+    "The name of the backend, if it has one.",
+);
+const RESPONSES: MetricInfo = MetricInfo::counter(
+    "quorate_lb_responses_total",
+    &["pool", "class"],
+    "Responses of the listener by status class, including the balancer's own.",
+);
+const REQUEST_DURATION: MetricInfo = MetricInfo::histogram(
+    "quorate_lb_request_duration_seconds",
+    POOL_LABELS,
+    "Time to the head of the response, in seconds.",
+);
+const CERTIFICATE_EXPIRY: MetricInfo = MetricInfo::gauge(
+    "quorate_lb_certificate_expiry_timestamp_seconds",
+    &["flag"],
+    "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.",
+);
+const FINDINGS: MetricInfo = MetricInfo::gauge(
+    "quorate_lb_findings",
+    &["code"],
+    "1 while the balancer has a finding about certificates with this code, else 0.",
+);
+
+/// Each metric of a pool, and how to read its value.
+const POOL_METRICS: [(MetricInfo, PoolValue); 14] = [
     (
-        "client_connections",
-        "gauge",
-        "Open client connections.",
+        MetricInfo::gauge(
+            "quorate_lb_client_connections",
+            &["pool"],
+            "Open client connections.",
+        ),
         |p| Some(p.clients.as_ref()?.connections as u64),
     ),
     (
-        "client_connections_rejected_total",
-        "counter",
-        "Rejected client connections.",
+        MetricInfo::counter(
+            "quorate_lb_client_connections_rejected_total",
+            &["pool"],
+            "Rejected client connections.",
+        ),
         |p| Some(p.clients.as_ref()?.connections_rejected),
     ),
-    ("requests_total", "counter", "Requests from clients.", |p| {
-        Some(p.requests)
-    }),
     (
-        "cached_total",
-        "counter",
-        "Requests answered from the cache.",
+        MetricInfo::counter(
+            "quorate_lb_requests_total",
+            POOL_LABELS,
+            "Requests from clients.",
+        ),
+        |p| Some(p.requests),
+    ),
+    (
+        MetricInfo::counter(
+            "quorate_lb_cached_total",
+            POOL_LABELS,
+            "Requests answered from the cache.",
+        ),
         |p| Some(p.cached),
     ),
     (
-        "retries_total",
-        "counter",
-        "Retries on another backend.",
+        MetricInfo::counter(
+            "quorate_lb_retries_total",
+            POOL_LABELS,
+            "Retries on another backend.",
+        ),
         |p| Some(p.retries),
     ),
     (
-        "retries_denied_total",
-        "counter",
-        "Requests that were not retried because too many had failed.",
+        MetricInfo::counter(
+            "quorate_lb_retries_denied_total",
+            POOL_LABELS,
+            "Requests that were not retried because too many had failed.",
+        ),
         |p| Some(p.retries_denied),
     ),
     (
-        "circuit_open",
-        "gauge",
-        "1 if requests fail immediately, because all backends are ejected.",
+        MetricInfo::gauge(
+            "quorate_lb_circuit_open",
+            POOL_LABELS,
+            "1 if requests fail immediately, because all backends are ejected.",
+        ),
         |p| Some(u64::from(p.circuit == "open")),
     ),
     (
-        "circuit_half_open",
-        "gauge",
-        "1 if a trial request is testing whether the service has recovered.",
+        MetricInfo::gauge(
+            "quorate_lb_circuit_half_open",
+            POOL_LABELS,
+            "1 if a trial request is testing whether the service has recovered.",
+        ),
         |p| Some(u64::from(p.circuit == "half open")),
     ),
     (
-        "undelivered_total",
-        "counter",
-        "Requests that no backend accepted.",
+        MetricInfo::counter(
+            "quorate_lb_undelivered_total",
+            POOL_LABELS,
+            "Requests that no backend accepted.",
+        ),
         |p| Some(p.undelivered),
     ),
     (
-        "broken_total",
-        "counter",
-        "Requests with an unknown outcome.",
+        MetricInfo::counter(
+            "quorate_lb_broken_total",
+            POOL_LABELS,
+            "Requests with an unknown outcome.",
+        ),
         |p| Some(p.broken),
     ),
     (
-        "rejected_total",
-        "counter",
-        "Requests rejected because of a limit.",
+        MetricInfo::counter(
+            "quorate_lb_rejected_total",
+            POOL_LABELS,
+            "Requests rejected because of a limit.",
+        ),
         |p| Some(p.rejected),
     ),
     (
-        "all_down_picks_total",
-        "counter",
-        "Requests sent although no backend was up.",
+        MetricInfo::counter(
+            "quorate_lb_all_down_picks_total",
+            POOL_LABELS,
+            "Requests sent although no backend was up.",
+        ),
         |p| Some(p.all_down_picks),
     ),
-    ("usable_backends", "gauge", "Usable backends.", |p| {
-        p.can_have_backends.then_some(p.usable as u64)
-    }),
     (
-        "rejected_announcements",
-        "gauge",
-        "Announced keys, addresses and paths that are ignored.",
+        MetricInfo::gauge(
+            "quorate_lb_usable_backends",
+            POOL_LABELS,
+            "Usable backends.",
+        ),
+        |p| p.can_have_backends.then_some(p.usable as u64),
+    ),
+    (
+        MetricInfo::gauge(
+            "quorate_lb_rejected_announcements",
+            &["pool"],
+            "Announced keys, addresses and paths that are ignored.",
+        ),
         |p| Some(p.rejections.as_ref()?.count as u64),
     ),
 ];
 
-/// The name, type, help text and value of each metric of a backend.
-const BACKEND_METRICS: [(&str, &str, &str, BackendValue); 12] = [
-    ("backend_up", "gauge", "1 if the backend is up.", |b| {
-        u64::from(b.state == State::Up)
-    }),
+/// Each metric of a backend, and how to read its value.
+const BACKEND_METRICS: [(MetricInfo, BackendValue); 12] = [
     (
-        "backend_circuit_open",
-        "gauge",
-        "1 if the backend is ejected because requests to it failed.",
+        MetricInfo::gauge(
+            "quorate_lb_backend_up",
+            BACKEND_LABELS,
+            "1 if the backend is up.",
+        ),
+        |b| u64::from(b.state == State::Up),
+    ),
+    (
+        MetricInfo::gauge(
+            "quorate_lb_backend_circuit_open",
+            BACKEND_LABELS,
+            "1 if the backend is ejected because requests to it failed.",
+        ),
         |b| u64::from(b.state == State::Ejected),
     ),
     (
-        "backend_circuit_half_open",
-        "gauge",
-        "1 if a trial request is testing whether the backend has recovered.",
+        MetricInfo::gauge(
+            "quorate_lb_backend_circuit_half_open",
+            BACKEND_LABELS,
+            "1 if a trial request is testing whether the backend has recovered.",
+        ),
         |b| u64::from(b.state == State::HalfOpen),
     ),
     (
-        "backend_wrong_cluster",
-        "gauge",
-        "1 if the backend belongs to a different cluster than the one served.",
+        MetricInfo::gauge(
+            "quorate_lb_backend_wrong_cluster",
+            BACKEND_LABELS,
+            "1 if the backend belongs to a different cluster than the one served.",
+        ),
         |b| u64::from(b.state == State::WrongCluster),
     ),
-    ("backend_in_flight", "gauge", "Requests in flight.", |b| {
-        b.in_flight as u64
-    }),
     (
-        "backend_connections",
-        "gauge",
-        "Open connections to the backend.",
+        MetricInfo::gauge(
+            "quorate_lb_backend_in_flight",
+            BACKEND_LABELS,
+            "Requests in flight.",
+        ),
+        |b| b.in_flight as u64,
+    ),
+    (
+        MetricInfo::gauge(
+            "quorate_lb_backend_connections",
+            BACKEND_LABELS,
+            "Open connections to the backend.",
+        ),
         |b| b.connections as u64,
     ),
     (
-        "backend_requests_total",
-        "counter",
-        "Attempts to send a request to the backend.",
+        MetricInfo::counter(
+            "quorate_lb_backend_requests_total",
+            BACKEND_LABELS,
+            "Attempts to send a request to the backend.",
+        ),
         |b| b.requests,
     ),
-    ("backend_errors_total", "counter", "Failed attempts.", |b| {
-        b.errors
-    }),
     (
-        "backend_retries_total",
-        "counter",
-        "Failed attempts that were retried on another backend.",
+        MetricInfo::counter(
+            "quorate_lb_backend_errors_total",
+            BACKEND_LABELS,
+            "Failed attempts.",
+        ),
+        |b| b.errors,
+    ),
+    (
+        MetricInfo::counter(
+            "quorate_lb_backend_retries_total",
+            BACKEND_LABELS,
+            "Failed attempts that were retried on another backend.",
+        ),
         |b| b.retries,
     ),
     (
-        "backend_ejections_total",
-        "counter",
-        "Ejections of the backend.",
+        MetricInfo::counter(
+            "quorate_lb_backend_ejections_total",
+            BACKEND_LABELS,
+            "Ejections of the backend.",
+        ),
         |b| b.ejections,
     ),
-    ("backend_checks_total", "counter", "Health checks.", |b| {
-        b.checks
-    }),
     (
-        "backend_checks_failed_total",
-        "counter",
-        "Failed health checks.",
+        MetricInfo::counter(
+            "quorate_lb_backend_checks_total",
+            BACKEND_LABELS,
+            "Health checks.",
+        ),
+        |b| b.checks,
+    ),
+    (
+        MetricInfo::counter(
+            "quorate_lb_backend_checks_failed_total",
+            BACKEND_LABELS,
+            "Failed health checks.",
+        ),
         |b| b.checks_failed,
     ),
 ];
 
+/// Every metric of the balancer. The reference is generated from this list.
+#[must_use]
+pub fn all_metrics() -> Vec<MetricInfo> {
+    let mut metrics = vec![
+        BUILD_INFO,
+        DRAINING,
+        BACKEND_INFO,
+        RESPONSES,
+        REQUEST_DURATION,
+        CERTIFICATE_EXPIRY,
+        FINDINGS,
+    ];
+    metrics.extend(POOL_METRICS.map(|(metric, _)| metric));
+    metrics.extend(BACKEND_METRICS.map(|(metric, _)| metric));
+    metrics
+}
+
 /// Renders the metrics of the balancer and its pools.
 pub(super) fn render(snapshot: &Snapshot) -> String {
     let mut out = String::with_capacity(8 << 10);
-    let name = write_header(
-        &mut out,
-        "build_info",
-        "gauge",
-        "The version of the balancer.",
-    );
+    let name = write_header(&mut out, &BUILD_INFO);
     let version = label_set(vec![Label::new("version", snapshot.version)]);
-    write_sample(&mut out, &name, NO_SUFFIX, &version, 1);
+    write_sample(&mut out, name, NO_SUFFIX, &version, 1);
 
-    let name = write_header(
-        &mut out,
-        "draining",
-        "gauge",
-        "1 while the balancer is draining.",
-    );
+    let name = write_header(&mut out, &DRAINING);
     let draining = u8::from(snapshot.draining);
-    write_sample(&mut out, &name, NO_SUFFIX, &label_set(Vec::new()), draining);
+    write_sample(&mut out, name, NO_SUFFIX, &label_set(Vec::new()), draining);
 
-    for (name, kind, help, read_value) in POOL_METRICS {
-        let name = write_header(&mut out, name, kind, help);
+    for (metric, read_value) in POOL_METRICS {
+        let name = write_header(&mut out, &metric);
         for pool in &snapshot.pools {
             if let Some(value) = read_value(pool) {
                 write_sample(
                     &mut out,
-                    &name,
+                    name,
                     NO_SUFFIX,
                     &label_set(pool_labels(pool)),
                     value,
@@ -209,36 +326,29 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
         }
     }
 
-    for (name, kind, help, read_value) in BACKEND_METRICS {
-        let name = write_header(&mut out, name, kind, help);
+    for (metric, read_value) in BACKEND_METRICS {
+        let name = write_header(&mut out, &metric);
         for pool in &snapshot.pools {
             for backend in &pool.backends {
                 let labels = label_set(backend_labels(pool, backend));
-                write_sample(&mut out, &name, NO_SUFFIX, &labels, read_value(backend));
+                write_sample(&mut out, name, NO_SUFFIX, &labels, read_value(backend));
             }
         }
     }
 
-    let name = write_header(
-        &mut out,
-        "backend_info",
-        "gauge",
-        "The name of the backend, if it has one.",
-    );
+    let name = write_header(&mut out, &BACKEND_INFO);
     for pool in &snapshot.pools {
-        write_backend_names(&mut out, &name, pool);
+        write_backend_names(&mut out, name, pool);
     }
 
-    let help = "Responses of the listener by status class, including the balancer's own.";
-    let name = write_header(&mut out, "responses_total", "counter", help);
+    let name = write_header(&mut out, &RESPONSES);
     for pool in &snapshot.pools {
-        write_status_classes(&mut out, &name, pool);
+        write_status_classes(&mut out, name, pool);
     }
 
-    let help = "Time to the head of the response, in seconds.";
-    let name = write_header(&mut out, "request_duration_seconds", "histogram", help);
+    let name = write_header(&mut out, &REQUEST_DURATION);
     for pool in &snapshot.pools {
-        write_duration_histogram(&mut out, &name, pool);
+        write_duration_histogram(&mut out, name, pool);
     }
     out
 }
@@ -259,25 +369,17 @@ fn write_status_classes(out: &mut String, name: &str, pool: &PoolSnapshot) {
 pub(super) fn render_certificates(report: &CertificateReport) -> String {
     let mut out = String::new();
 
-    let help =
-        "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.";
-    let name = write_header(
-        &mut out,
-        "certificate_expiry_timestamp_seconds",
-        "gauge",
-        help,
-    );
+    let name = write_header(&mut out, &CERTIFICATE_EXPIRY);
     for validity in report.validities.values() {
         let labels = label_set(vec![Label::new("flag", validity.flag)]);
-        write_sample(&mut out, &name, NO_SUFFIX, &labels, validity.not_after);
+        write_sample(&mut out, name, NO_SUFFIX, &labels, validity.not_after);
     }
 
-    let help = "1 while the balancer has a finding about certificates with this code, else 0.";
-    let name = write_header(&mut out, "findings", "gauge", help);
+    let name = write_header(&mut out, &FINDINGS);
     for code in FINDING_CODES {
         let is_found = report.findings.iter().any(|finding| finding.code == code);
         let labels = label_set(vec![Label::new("code", code)]);
-        write_sample(&mut out, &name, NO_SUFFIX, &labels, u8::from(is_found));
+        write_sample(&mut out, name, NO_SUFFIX, &labels, u8::from(is_found));
     }
     out
 }
@@ -316,13 +418,13 @@ fn label_set(labels: Vec<Label>) -> LabelSet {
     LabelSet::from_key_and_global(&Key::from_parts("", labels), &Default::default())
 }
 
-/// Writes the `HELP` and `TYPE` lines of a metric, and returns its full name.
-fn write_header(out: &mut String, name: &str, kind: &str, help: &str) -> String {
-    let name = format!("quorate_lb_{name}");
+/// Writes the `HELP` and `TYPE` lines of a metric, and returns its name. These lines appear even
+/// without samples, so the system tests notice a metric that [`all_metrics`] lacks.
+fn write_header(out: &mut String, metric: &MetricInfo) -> &'static str {
     let unit = None;
-    write_help_line(out, &name, unit, NO_SUFFIX, help);
-    write_type_line(out, &name, unit, NO_SUFFIX, kind);
-    name
+    write_help_line(out, metric.name, unit, NO_SUFFIX, metric.help);
+    write_type_line(out, metric.name, unit, NO_SUFFIX, metric.kind.as_str());
+    metric.name
 }
 
 fn write_sample(

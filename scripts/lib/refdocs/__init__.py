@@ -1,1 +1,1 @@
-"""The pages of the reference that scripts/reference takes from the sources."""
+"""The pages of the reference that scripts/reference takes from constants in the sources."""

@@ -1,34 +1,34 @@
-"""Fills the templates of the reference with what the sources say.
+"""Fills the reference of limits with the constants in the sources, and runs `checks`.
 
     PYTHONPATH=scripts/lib python3 -m refdocs write    rewrites the pages
     PYTHONPATH=scripts/lib python3 -m refdocs check    fails if one is out of date
 
 A template is Markdown with placeholders such as {{bytes kv-node MAX_ENTRY_BYTES}}. The first word
-is a key in the function table of the page's module, and the others are the arguments.
+is a key in `limits.FUNCTIONS`, and the others are the arguments. The templates of errors, metrics
+and etcd's flags are filled by src/reference.
 """
 
 import difflib
 import re
 import shlex
 import sys
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from refdocs import errors, etcd_flags, limits, metrics
+from refdocs import checks, limits
 from refdocs.rust import ROOT, UnexpectedSource
 
 TEMPLATES = Path(__file__).parent / "templates"
 PAGES = ROOT / "docs/reference"
 
 
-def render(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
+def render(name: str) -> str:
     template = TEMPLATES / f"{name}.in"
     source = template.relative_to(ROOT)
 
     def expand(placeholder: re.Match[str]) -> str:
         function, *arguments = shlex.split(placeholder[1])
         try:
-            return functions[function](*arguments)
+            return limits.FUNCTIONS[function](*arguments)
         except UnexpectedSource as error:
             raise UnexpectedSource(f"{source}: {placeholder[0]}: {error}") from None
 
@@ -36,29 +36,13 @@ def render(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
     return notice + re.sub(r"\{\{(.+?)\}\}", expand, template.read_text(encoding="utf-8"))
 
 
-def check_flags(pages: Mapping[str, str]) -> None:
-    """Remedies and limits are written by hand, and must not name a flag that does not exist."""
-    flag_pattern = re.compile(r"\B--[a-z][a-z0-9-]*")
-    existing_flags = set(flag_pattern.findall((PAGES / "commands.md").read_text(encoding="utf-8")))
-    for name in ("errors.md", "limits.md", "metrics.md"):
-        if unknown := set(flag_pattern.findall(pages[name])) - existing_flags:
-            raise UnexpectedSource(
-                f"{name} names flags that do not exist: {', '.join(sorted(unknown))}"
-            )
-
-
 def render_pages() -> dict[str, str]:
-    catalog = errors.ErrorCatalog()
-    pages = {
-        "errors.md": render("errors.md", catalog.functions()),
-        "etcd-flags.md": render("etcd-flags.md", etcd_flags.FUNCTIONS),
-        "input.md": render("input.md", limits.FUNCTIONS),
-        "limits.md": render("limits.md", limits.FUNCTIONS),
-        "metrics.md": render("metrics.md", metrics.FUNCTIONS),
-    }
+    pages = {name: render(name) for name in ("input.md", "limits.md")}
+    stored_pages = {page.name: page.read_text(encoding="utf-8") for page in PAGES.glob("*.md")}
 
-    catalog.check_all_listed()
-    check_flags(pages)
+    checks.check_flags(stored_pages | pages)
+    checks.check_quoted_messages(TEMPLATES / "errors.md.in")
+    checks.check_metrics_use_tables()
     return pages
 
 

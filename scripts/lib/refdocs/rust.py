@@ -1,4 +1,4 @@
-"""Reads constants and calls from Rust sources that rustfmt has formatted.
+"""Reads constants from Rust sources that rustfmt has formatted.
 
 Most of them are private, so a Rust program could not import them. Everything is found by crate and
 name, so files can move, and it does not matter where lines wrap. Anything that is missing,
@@ -16,10 +16,6 @@ from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
 STRING = r'"(?:[^"\\]|\\[\s\S])*"'
-# Strings, characters and comments are single tokens, because they can contain brackets.
-TOKEN = re.compile(rf"{STRING}|'(?:[^'\\]|\\.)'|//.*|[\s\S]")
-# rustfmt puts the body of a match arm or a closure into a block if it does not fit on the line.
-BODY_START = r"\s*(?:\{\s*)?"
 # A top-level item with `#[cfg(test)]`, which ends with a semicolon or an unindented brace.
 TEST_ITEM = re.compile(r"^#\[cfg\(test\)\]\n(?:#.*\n)*(?:.*;\n|[\s\S]*?^\}\n)", re.MULTILINE)
 OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
@@ -43,14 +39,6 @@ def exactly_one(found: Sequence[T], what: str) -> T:
 
 
 @dataclass(frozen=True)
-class Call:
-    name: str
-    arguments: list[str]
-    # The offset of the call in the text of its file.
-    position: int
-
-
-@dataclass(frozen=True)
 class Source:
     """A file without its tests."""
 
@@ -58,23 +46,12 @@ class Source:
     path: str
     text: str
 
-    def calls(self, name: str) -> Iterator[Call]:
-        """The calls of the functions and macros that match a regular expression."""
-        for found in re.finditer(rf"(?<![\w.])(?<!fn )({name})\(", self.text):
-            # Skip calls in comments.
-            line_start = self.text.rfind("\n", 0, found.start()) + 1
-            if "//" not in self.text[line_start : found.start()]:
-                yield Call(found[1], list_items_at(self.text, found.end()), found.start())
-
     def resolve(self, name: str) -> tuple["Source", str]:
         """Returns the defining file and the expression of a constant that this file uses."""
         *modules, name = name.split("::")
         if not modules and (local := list(definitions([self], name))):
             return self, exactly_one(local, f"{name} in {self.path}").expression
 
-        # The sources import this module from `kv_proto`.
-        if modules == ["messages"]:
-            modules = ["kv_proto", "messages"]
         is_in_other_crate = modules and modules[0].startswith("kv_")
         crate = modules[0].replace("kv_", "crates/") if is_in_other_crate else self.crate
 
@@ -88,16 +65,6 @@ class Source:
             ]
         definition = exactly_one(found, f"the constant {name} that {self.path} uses")
         return definition.source, definition.expression
-
-    def evaluate_string(self, expression: str) -> str:
-        """The value of a literal or of a constant."""
-        if re.fullmatch(STRING, expression):
-            # Remove line continuations, and unescape quotes and backslashes.
-            return re.sub(r"\\(\n\s*|[\"\\])", lambda escape: escape[1].strip(), expression[1:-1])
-        if not is_constant(expression):
-            raise UnexpectedSource(f"{self.path}: expected a string, but found {expression}")
-        source, value = self.resolve(expression)
-        return source.evaluate_string(value)
 
     def evaluate_number(self, expression: str) -> int:
         """The value of arithmetic on integers and constants. A duration is in milliseconds."""
@@ -134,39 +101,6 @@ def evaluate_arithmetic(node: ast.expr) -> int:
             evaluate_arithmetic(node.left), evaluate_arithmetic(node.right)
         )
     raise SyntaxError
-
-
-def is_constant(expression: str) -> bool:
-    return re.fullmatch(r"(\w+::)*[A-Z][A-Z0-9_]*", expression) is not None
-
-
-def list_items_at(text: str, start: int) -> list[str]:
-    """The items of the list that begins at `start`, after its opening bracket."""
-    items, depth = [""], 0
-    for token in (token[0] for token in TOKEN.finditer(text, start)):
-        if token in ("(", "[", "{"):
-            depth += 1
-        elif token in (")", "]", "}"):
-            depth -= 1
-        if depth < 0:
-            break
-        if token == "," and depth == 0:
-            items.append("")
-        elif not token.startswith("//"):
-            items[-1] += token
-
-    return [item.strip() for item in items if item.strip()]
-
-
-def list_items(expression: str) -> list[str]:
-    """The items of a tuple or an array, or the arguments of a call."""
-    before_bracket = re.split(r"[(\[]", expression)[0]
-    return list_items_at(expression, start=len(before_bracket) + 1)
-
-
-def assigned_values(text: str, variable: str) -> list[str]:
-    """The expressions of all `let` statements for a variable, in order."""
-    return re.findall(rf'let {variable} =\s*((?:{STRING}|[^;"])+);', text)
 
 
 def unwrap_comment(comment: str) -> str:

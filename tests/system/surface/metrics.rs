@@ -47,7 +47,7 @@ fn parse_metrics(server: &str, page: &str) -> Entries {
 }
 
 /// Checks that a server reports each metric as the reference describes it, which is generated from
-/// the sources.
+/// the servers' tables of metrics.
 fn assert_metrics_documented(page: &str) {
     let reference = include_str!("../../../docs/reference/metrics.md");
     let find_row = |name: &str| {
@@ -77,7 +77,7 @@ fn assert_metrics_documented(page: &str) {
         let row = find_row(name).or_else(|| find_row(name.rsplit_once('_')?.0));
         assert!(
             row.is_some_and(|row| row.contains(&expected_text)),
-            "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/lib/refdocs/metrics.py"
+            "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct the server's table of metrics"
         );
     }
 }

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::{Request, StatusCode};
+use http::Request;
 use kv_core::internals::AccessRequest;
 
 use crate::{
@@ -44,11 +44,8 @@ async fn report_response(api: &Api) -> Response {
         Err(ReportError::NoLeader) => {
             Problem::from(ApiError::from(ChangeError::NoLeader)).into_response()
         }
-        Err(error @ ReportError::Unavailable(_)) => Problem::new(
-            StatusCode::BAD_GATEWAY,
-            "leader_does_not_tell",
-            error.to_string(),
-        )
-        .into_response(),
+        Err(error @ ReportError::Unavailable(_)) => {
+            Problem::leader_does_not_tell(error.to_string()).into_response()
+        }
     }
 }

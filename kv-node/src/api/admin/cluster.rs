@@ -123,8 +123,7 @@ async fn transfer_leader(
     }
 
     let Some(member_id) = id.ok().and_then(|id| kv_process::internals::parse_id(&id)) else {
-        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
-            .into_response();
+        return Problem::bad_id("expected a member ID in hexadecimal").into_response();
     };
 
     let error = None;
@@ -138,10 +137,7 @@ async fn transfer_leader(
     if state.overview.transfer_leadership(member_id).await {
         StatusCode::NO_CONTENT.into_response()
     } else {
-        Problem::new(
-            StatusCode::CONFLICT,
-            "not_transferred",
-            "the member is not the leader yet: only a voter that has caught up can take over, which may take a few seconds",
+        Problem::not_transferred("the member is not the leader yet: only a voter that has caught up can take over, which may take a few seconds",
         )
         .into_response()
     }
@@ -159,12 +155,10 @@ async fn set_priority(
 
     let (id, priority) = path.map(|Path(path)| path).unwrap_or_default();
     let Some(member_id) = kv_process::internals::parse_id(&id) else {
-        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
-            .into_response();
+        return Problem::bad_id("expected a member ID in hexadecimal").into_response();
     };
     let Ok(priority) = priority.trim().parse() else {
-        return Problem::bad_request("bad_priority", "expected a priority from 0 to 255")
-            .into_response();
+        return Problem::bad_priority("expected a priority from 0 to 255").into_response();
     };
 
     let error = None;
@@ -183,16 +177,10 @@ async fn set_priority(
         .await;
     let problem = match result.map_err(|status| status.code()) {
         Ok(()) => return StatusCode::NO_CONTENT.into_response(),
-        Err(Code::NotFound) => Problem::new(
-            StatusCode::NOT_FOUND,
-            "no_such_member",
-            "there is no member with this ID",
-        ),
-        Err(Code::Unimplemented) => Problem::new(
-            StatusCode::CONFLICT,
-            "no_priorities",
-            "the member runs a release without priorities: upgrade it first",
-        ),
+        Err(Code::NotFound) => Problem::no_such_member("there is no member with this ID"),
+        Err(Code::Unimplemented) => {
+            Problem::no_priorities("the member runs a release without priorities: upgrade it first")
+        }
         // The member may have received the request, so the outcome is unknown.
         Err(_) => ApiError::from(ProposeError::TimedOut).into(),
     };
@@ -242,12 +230,7 @@ async fn respond_with_latest_report(
 }
 
 fn no_report_response() -> Response {
-    Problem::new(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "no_report",
-        "the node is stopping, or too busy to make a report",
-    )
-    .into_response()
+    Problem::no_report("the node is stopping, or too busy to make a report").into_response()
 }
 
 async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) -> Response {

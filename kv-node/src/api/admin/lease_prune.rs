@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use http::{Request, StatusCode};
+use http::Request;
 use kv_core::{
     Command, LeaseExpire,
     internals::{CommandResponse, Grantor, LeaseSummary, LogCommand, leases_from},
@@ -66,8 +66,8 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
 async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
     let body = body::read_to_end(body, PRUNE_BODY_BYTES_MAX, session.deadline()).await?;
     session.authorize_admin(ACTION).await?;
-    let request: PruneRequest = serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request("bad_body", error.to_string()))?;
+    let request: PruneRequest =
+        serde_json::from_slice(&body).map_err(|error| Problem::bad_body(error.to_string()))?;
 
     session
         .retry_while_leaderless(|| session.node().read_barrier(session.deadline()))
@@ -83,7 +83,7 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         let message = format!(
             "revoke takes at most {PRUNE_LEASES_MAX} leases, and none of granted_by, ttl_s and from"
         );
-        return Err(Problem::bad_request("bad_body", message));
+        return Err(Problem::bad_body(message));
     }
     // All members must support the feature. If they seem not to, they are polled again first.
     if !session
@@ -92,7 +92,7 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         .await
     {
         let message = format!("{NOT_UPGRADED}, or uses --compatible-with");
-        return Err(Problem::new(StatusCode::CONFLICT, "not_upgraded", message));
+        return Err(Problem::not_upgraded(message));
     }
 
     let idle_ids = select_idle(session, ids, &request).await?;

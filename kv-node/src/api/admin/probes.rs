@@ -82,7 +82,7 @@ pub(in crate::api) fn router() -> Router<Api> {
 /// Rejects methods other than GET and HEAD with a 405.
 fn get_only(route: MethodRouter<Api>) -> MethodRouter<Api> {
     route
-        .fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
+        .fallback(|method: Method| async move { Problem::unsupported_method(&method, "GET, HEAD") })
 }
 
 /// Whether a request comes from a node that mistakes this port for the peer port.

@@ -20,7 +20,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::{Request, StatusCode};
+use http::Request;
 use kv_core::{
     Command, KeyRange, Position, StandbyChange, StandbyError,
     internals::{AccessRequest, Lineage, PrimaryTerm},
@@ -62,12 +62,8 @@ async fn get_changes(
         session
             .authorize_action("changes", AccessRequest::Admin)
             .await?;
-        let Query(from) = from.map_err(|_| {
-            Problem::bad_request(
-                "bad_query",
-                "the query needs the numbers revision and index",
-            )
-        })?;
+        let Query(from) =
+            from.map_err(|_| Problem::bad_query("the query needs the numbers revision and index"))?;
 
         // Long poll: wait briefly for a new revision. A standby at index 0 needs all leases, users
         // and roles, so there is already something to send.
@@ -80,7 +76,7 @@ async fn get_changes(
             tokio::time::sleep(CHANGES_POLL_INTERVAL).await;
         }
 
-        let conflict = |reason: String| Problem::new(StatusCode::CONFLICT, "no_changes", reason);
+        let conflict = |reason: String| Problem::no_changes(reason);
         node.ensure_lineage()
             .await
             .map_err(|error| conflict(error.to_string()))?;
@@ -160,11 +156,11 @@ async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response
     let Some(change) = StandbyChange::from_bytes(&body) else {
         let reason =
             "the body cannot be decoded: use `quorate migrate` of the same release as the node";
-        return Problem::bad_request("not_understood", reason).into_response();
+        return Problem::not_understood(reason).into_response();
     };
     // All members must support fences.
     if is_fence(&change) && !session.node().may_use(Feature::Standby) {
-        return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
+        return Problem::not_upgraded(NOT_UPGRADED).into_response();
     }
 
     let result = match propose_change(&session, change, primary_term).await {

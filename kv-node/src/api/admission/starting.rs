@@ -132,8 +132,7 @@ fn default_starting_problem() -> Problem {
 }
 
 fn starting_problem(message: String) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message)
-        .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
+    Problem::starting(message).header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
 #[cfg(test)]

@@ -1,10 +1,6 @@
 //! Errors of membership changes and of the Maintenance service.
 
-use http::StatusCode as Http;
-use kv_proto::internals::messages;
-use tonic::Code;
-
-use super::{ErrorInfo, NO_LEADER, not_executed, outcome_unknown};
+use super::{ErrorInfo, table};
 use crate::cluster::membership::{changes::ChangeError, rules::Refusal};
 
 /// Why a call of the Maintenance service was rejected.
@@ -42,108 +38,37 @@ pub enum MaintenanceError {
 pub(super) fn change_error_info(error: &ChangeError) -> ErrorInfo {
     match error {
         ChangeError::Refused(refusal) => rejected_change_info(*refusal),
-        ChangeError::NoLeader => NO_LEADER,
-        ChangeError::Unknown => outcome_unknown("timed_out", "etcdserver: request timed out"),
+        ChangeError::NoLeader => table::NO_LEADER,
+        ChangeError::Unknown => table::WRITE_TIMED_OUT,
     }
 }
 
 fn rejected_change_info(refusal: Refusal) -> ErrorInfo {
-    let conflict =
-        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
-
     match refusal {
-        Refusal::PeerUrlsExist => {
-            conflict("peer_urls_exist", "etcdserver: Peer URLs already exists")
-        }
-        Refusal::BadUrls => not_executed(
-            Code::InvalidArgument,
-            Http::BAD_REQUEST,
-            "bad_urls",
-            "etcdserver: given member URLs are invalid",
-        ),
-        Refusal::IdExists => conflict("member_exists", "etcdserver: member ID already exist"),
-        Refusal::NotFound => not_executed(
-            Code::NotFound,
-            Http::NOT_FOUND,
-            "member_not_found",
-            "etcdserver: member not found",
-        ),
-        Refusal::NotLearner => conflict(
-            "not_learner",
-            "etcdserver: can only promote a learner member",
-        ),
-        Refusal::LearnerNotReady => conflict(
-            "learner_not_ready",
-            "etcdserver: can only promote a learner member which is in sync with leader",
-        ),
-        Refusal::TooManyLearners => conflict(
-            "too_many_learners",
-            "etcdserver: too many learner members in cluster",
-        ),
-        // etcd has no gRPC code for this error.
-        Refusal::NotEnoughStarted => not_executed(
-            Code::Unknown,
-            Http::CONFLICT,
-            "not_enough_started",
-            "etcdserver: re-configuration failed due to not enough started members",
-        ),
-        Refusal::Unhealthy => not_executed(
-            Code::Unavailable,
-            Http::SERVICE_UNAVAILABLE,
-            "unhealthy",
-            messages::UNHEALTHY,
-        ),
-        Refusal::TooFewVoters => conflict(
-            "too_few_voters",
-            "fewer voters than --min-voters would be left, and no learner can take this one's place",
-        ),
+        Refusal::PeerUrlsExist => table::PEER_URLS_EXIST,
+        Refusal::BadUrls => table::BAD_URLS,
+        Refusal::IdExists => table::MEMBER_EXISTS,
+        Refusal::NotFound => table::MEMBER_NOT_FOUND,
+        Refusal::NotLearner => table::NOT_LEARNER,
+        Refusal::LearnerNotReady => table::LEARNER_NOT_READY,
+        Refusal::TooManyLearners => table::TOO_MANY_LEARNERS,
+        Refusal::NotEnoughStarted => table::NOT_ENOUGH_STARTED,
+        Refusal::Unhealthy => table::UNHEALTHY,
+        Refusal::TooFewVoters => table::TOO_FEW_VOTERS,
     }
 }
 
 pub(super) fn maintenance_error_info(error: MaintenanceError) -> ErrorInfo {
-    let conflict =
-        |name, message| not_executed(Code::FailedPrecondition, Http::CONFLICT, name, message);
-    let invalid =
-        |name, message| not_executed(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
-
     match error {
-        MaintenanceError::NotLeader => conflict("not_leader", messages::NOT_LEADER),
-        MaintenanceError::BadTransferee => {
-            conflict("bad_transferee", "etcdserver: bad leader transferee")
-        }
-        MaintenanceError::TransferTimedOut => outcome_unknown(
-            "transfer_timed_out",
-            "etcdserver: request timed out, leader transfer took too long",
-        ),
-        MaintenanceError::MalformedDowngradeVersion => invalid(
-            "downgrade_format",
-            "etcdserver: wrong downgrade target version format",
-        ),
-        MaintenanceError::InvalidDowngradeTarget => invalid(
-            "downgrade_target",
-            "etcdserver: invalid downgrade target version",
-        ),
-        MaintenanceError::NoDowngrade => {
-            conflict("no_downgrade", "etcdserver: no inflight downgrade job")
-        }
-        MaintenanceError::UnknownAction => not_executed(
-            Code::Unknown,
-            Http::BAD_REQUEST,
-            "unknown_action",
-            "etcdserver: unknown method",
-        ),
-        MaintenanceError::SnapshotInProgress => not_executed(
-            Code::ResourceExhausted,
-            Http::CONFLICT,
-            "snapshot_read",
-            messages::SNAPSHOT_BEING_READ,
-        ),
-        MaintenanceError::DiskFull => not_executed(
-            Code::ResourceExhausted,
-            Http::INSUFFICIENT_STORAGE,
-            "disk_full",
-            messages::DISK_FULL,
-        ),
+        MaintenanceError::NotLeader => table::NOT_LEADER,
+        MaintenanceError::BadTransferee => table::BAD_TRANSFEREE,
+        MaintenanceError::TransferTimedOut => table::TRANSFER_TIMED_OUT,
+        MaintenanceError::MalformedDowngradeVersion => table::DOWNGRADE_FORMAT,
+        MaintenanceError::InvalidDowngradeTarget => table::DOWNGRADE_TARGET,
+        MaintenanceError::NoDowngrade => table::NO_DOWNGRADE,
+        MaintenanceError::UnknownAction => table::UNKNOWN_ACTION,
+        MaintenanceError::SnapshotInProgress => table::SNAPSHOT_READ,
+        MaintenanceError::DiskFull => table::DISK_FULL,
     }
 }
 

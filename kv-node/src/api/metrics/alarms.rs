@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use kv_core::{Alarm, AlarmKind};
-use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 
-const ALARMS: &str = "etcd_debugging_server_alarms";
+use crate::telemetry::catalog;
 
 /// A gauge for each member and alarm.
 #[derive(Default)]
@@ -27,11 +26,6 @@ pub(super) fn alarm_name(kind: AlarmKind) -> &'static str {
 impl AlarmGauges {
     /// Updates the series in the current recorder.
     pub(super) fn update(&self, raised: &[Alarm]) {
-        describe_gauge!(
-            ALARMS,
-            "1 while this alarm is raised for this member, else 0."
-        );
-
         let raised: BTreeSet<_> = raised
             .iter()
             .map(|alarm| (alarm.member_id, alarm_name(alarm.kind)))
@@ -41,7 +35,7 @@ impl AlarmGauges {
         exported.extend(&raised);
         for alarm @ (member, kind) in exported.iter() {
             let series =
-                gauge!(ALARMS, "server_id" => format!("{member:x}"), "alarm_type" => *kind);
+                catalog::SERVER_ALARMS.with_labels([format!("{member:x}"), (*kind).to_owned()]);
             series.set(u8::from(raised.contains(alarm)));
         }
     }

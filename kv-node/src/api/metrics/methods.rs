@@ -4,9 +4,10 @@ use std::time::Instant;
 
 use futures::{Stream, StreamExt};
 use kv_proto::Method;
-use metrics::{Counter, Histogram, counter};
+use metrics::{Counter, Histogram};
 use tonic::{Code, Status};
 
+use crate::telemetry::catalog;
 use crate::{
     api::{errors::ApiError, request::calls::Api},
     telemetry::durations::RequestDurations,
@@ -98,17 +99,9 @@ impl MethodCounters {
         let kind = method.kind().name();
         let method = method.name();
 
-        let started = counter!(
-            "grpc_server_started_total",
-            "grpc_method" => method, "grpc_service" => service, "grpc_type" => kind
-        );
-        let handled = CODE_NAMES.map(|code| {
-            counter!(
-                "grpc_server_handled_total",
-                "grpc_code" => code,
-                "grpc_method" => method, "grpc_service" => service, "grpc_type" => kind
-            )
-        });
+        let started = catalog::GRPC_SERVER_STARTED.with_labels([method, service, kind]);
+        let handled = CODE_NAMES
+            .map(|code| catalog::GRPC_SERVER_HANDLED.with_labels([code, method, service, kind]));
 
         MethodCounters {
             started,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use kv_proto::Method;
-use metrics::{Counter, Gauge, counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tonic::Status;
 
@@ -24,13 +24,14 @@ mod quotas;
 mod watch;
 
 use super::{admin::version::EtcdProfile, errors::ApiError};
-use crate::{node::Node, telemetry::metrics as process_metrics};
+use crate::{
+    node::Node,
+    telemetry::{catalog, metrics as process_metrics},
+};
 use alarms::AlarmGauges;
 use gauges::NodeGauges;
 use methods::GrpcMetrics;
 pub(super) use methods::{StreamCall, UnaryCall, code_name, count_stream};
-
-const WAITING_FOR_MEMORY: &str = "quorate_requests_waiting_for_memory";
 
 /// One node's metrics.
 pub(super) struct Metrics {
@@ -63,33 +64,33 @@ impl Metrics {
 
         let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
         metrics::with_local_recorder(&*recorder, || {
-            gauges::describe();
-            describe_gauge!(
-                WAITING_FOR_MEMORY,
-                "Requests that wait until there is memory for their responses."
-            );
+            catalog::describe();
 
             let id = format!("{:x}", node.identity().member_id);
-            gauge!("etcd_server_id", "server_id" => id).set(1.0);
+            catalog::SERVER_ID.with_labels([id]).set(1.0);
             register_etcd_profile(profile);
-            gauge!("quorate_version", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+            catalog::VERSION
+                .with_labels([env!("CARGO_PKG_VERSION")])
+                .set(1.0);
             let start = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
-            gauge!("process_start_time_seconds").set(start.as_secs_f64());
+            catalog::PROCESS_START_TIME
+                .handle()
+                .set(start.as_secs_f64());
 
             Metrics {
                 recorder: recorder.clone(),
                 alarms: AlarmGauges::default(),
-                running_defragmentations: gauge!("etcd_disk_defrag_inflight"),
+                running_defragmentations: catalog::DISK_DEFRAG_INFLIGHT.handle(),
                 methods: GrpcMetrics::new(|method| call_histograms[method as usize].clone()),
                 rest_responses: ["2xx", "3xx", "4xx", "5xx"]
-                    .map(|class| counter!("quorate_rest_requests_total", "code" => class)),
+                    .map(|class| catalog::REST_REQUESTS.with_labels([class])),
                 gauges: NodeGauges::new(),
-                proposals_failed: counter!("etcd_server_proposals_failed_total"),
-                waiting_for_memory: gauge!(WAITING_FOR_MEMORY),
-                health_success: counter!("etcd_server_health_success"),
-                health_failures: counter!("etcd_server_health_failures"),
+                proposals_failed: catalog::SERVER_PROPOSALS_FAILED.handle(),
+                waiting_for_memory: catalog::REQUESTS_WAITING_FOR_MEMORY.handle(),
+                health_success: catalog::SERVER_HEALTH_SUCCESS.handle(),
+                health_failures: catalog::SERVER_HEALTH_FAILURES.handle(),
             }
         })
     }
@@ -171,8 +172,12 @@ impl Drop for ProposalGuard<'_> {
 
 /// Registers etcd's version and feature gates.
 fn register_etcd_profile(profile: EtcdProfile) {
-    gauge!("etcd_server_version", "server_version" => profile.version.server_version()).set(1.0);
-    gauge!("etcd_cluster_version", "cluster_version" => profile.version.major_minor()).set(1.0);
+    catalog::SERVER_VERSION
+        .with_labels([profile.version.server_version()])
+        .set(1.0);
+    catalog::CLUSTER_VERSION
+        .with_labels([profile.version.major_minor()])
+        .set(1.0);
 
     for (name, stage, is_enabled) in [
         ("CompactHashCheck", "ALPHA", false),
@@ -189,7 +194,8 @@ fn register_etcd_profile(profile: EtcdProfile) {
         ("StopGRPCServiceOnDefrag", "ALPHA", false),
         ("TxnModeWriteWithSharedBuffer", "BETA", false),
     ] {
-        gauge!("etcd_server_feature_enabled", "name" => name, "stage" => stage)
+        catalog::SERVER_FEATURE_ENABLED
+            .with_labels([name, stage])
             .set(u8::from(is_enabled));
     }
 }

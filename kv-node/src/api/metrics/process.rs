@@ -5,7 +5,9 @@
 
 use std::fs;
 
-use metrics::{Gauge, describe_gauge, gauge};
+use metrics::Gauge;
+
+use crate::telemetry::catalog;
 
 /// The unit of `utime` and `stime`. Linux always reports 100 ticks per second, whatever the kernel
 /// uses internally.
@@ -24,11 +26,17 @@ pub(super) struct ProcessGauges {
 impl ProcessGauges {
     pub(super) fn new() -> ProcessGauges {
         ProcessGauges {
-            resident_memory: gauge!("process_resident_memory_bytes"),
-            virtual_memory: gauge!("process_virtual_memory_bytes"),
-            open_fds: [gauge!("process_open_fds"), gauge!("os_fd_used")],
-            max_fds: [gauge!("process_max_fds"), gauge!("os_fd_limit")],
-            cpu_seconds: gauge!("process_cpu_seconds_total"),
+            resident_memory: catalog::PROCESS_RESIDENT_MEMORY_BYTES.handle(),
+            virtual_memory: catalog::PROCESS_VIRTUAL_MEMORY_BYTES.handle(),
+            open_fds: [
+                catalog::PROCESS_OPEN_FDS.handle(),
+                catalog::OS_FD_USED.handle(),
+            ],
+            max_fds: [
+                catalog::PROCESS_MAX_FDS.handle(),
+                catalog::OS_FD_LIMIT.handle(),
+            ],
+            cpu_seconds: catalog::PROCESS_CPU.handle(),
         }
     }
 
@@ -61,28 +69,6 @@ impl ProcessGauges {
             .iter()
             .for_each(|gauge| set_if_known(gauge, open));
     }
-}
-
-pub(super) fn describe() {
-    describe_gauge!(
-        "process_resident_memory_bytes",
-        "Resident memory size in bytes."
-    );
-    describe_gauge!(
-        "process_virtual_memory_bytes",
-        "Virtual memory size in bytes."
-    );
-    describe_gauge!("process_open_fds", "Open file descriptors.");
-    describe_gauge!(
-        "process_max_fds",
-        "Maximum number of open file descriptors."
-    );
-    describe_gauge!("os_fd_used", "Open file descriptors.");
-    describe_gauge!("os_fd_limit", "Maximum number of open file descriptors.");
-    describe_gauge!(
-        "process_cpu_seconds_total",
-        "Total user and system CPU time in seconds."
-    );
 }
 
 fn set_if_known(gauge: &Gauge, value: Option<f64>) {

@@ -3,8 +3,9 @@
 //! They come from the hub, which distributes events to feeds. A feed is a client's watch stream or
 //! a subscription inside the node.
 
-use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge};
 
+use crate::telemetry::catalog;
 use crate::watch::HubStats;
 
 /// Handles for these metrics.
@@ -19,38 +20,13 @@ pub(in crate::api) struct WatchGauges {
 
 impl WatchGauges {
     pub(in crate::api) fn new() -> WatchGauges {
-        describe_gauge!(
-            "etcd_debugging_mvcc_watch_stream_total",
-            "Number of watch streams, including internal ones."
-        );
-        describe_gauge!(
-            "etcd_debugging_mvcc_watcher_total",
-            "Open watches on this node, including internal ones."
-        );
-        describe_gauge!(
-            "etcd_debugging_mvcc_slow_watcher_total",
-            "Watches that are behind and read past events."
-        );
-        describe_gauge!(
-            "quorate_watch_waiting_bytes",
-            "Bytes of events queued for slow clients."
-        );
-        describe_counter!(
-            "etcd_debugging_mvcc_events_total",
-            "Events delivered to watches."
-        );
-        describe_counter!(
-            "quorate_watch_fell_behind_total",
-            "Number of times a watch stream fell behind and continued from the history."
-        );
-
         WatchGauges {
-            streams: gauge!("etcd_debugging_mvcc_watch_stream_total"),
-            watches: gauge!("etcd_debugging_mvcc_watcher_total"),
-            slow_watches: gauge!("etcd_debugging_mvcc_slow_watcher_total"),
-            queued_event_bytes: gauge!("quorate_watch_waiting_bytes"),
-            events: counter!("etcd_debugging_mvcc_events_total"),
-            times_fell_behind: counter!("quorate_watch_fell_behind_total"),
+            streams: catalog::MVCC_WATCH_STREAM.handle(),
+            watches: catalog::MVCC_WATCHER.handle(),
+            slow_watches: catalog::MVCC_SLOW_WATCHER.handle(),
+            queued_event_bytes: catalog::WATCH_WAITING_BYTES.handle(),
+            events: catalog::MVCC_EVENTS.handle(),
+            times_fell_behind: catalog::WATCH_FELL_BEHIND.handle(),
         }
     }
 

@@ -57,10 +57,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
     let keys = match (query.key.clone(), query.prefix.clone()) {
         (Some(key), None) if key.is_empty() => return Err(ApiError::from(Error::EmptyKey).into()),
         (Some(_), Some(_)) | (None, None) => {
-            return Err(Problem::bad_request(
-                "bad_query",
-                "the query needs either key or prefix",
-            ));
+            return Err(Problem::bad_query("the query needs either key or prefix"));
         }
         (key, prefix) => key_or_prefix_range(key.unwrap_or_default(), prefix.unwrap_or_default()),
     };

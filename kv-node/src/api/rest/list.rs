@@ -116,7 +116,7 @@ pub(super) fn page_start(query: &Query) -> Result<Cursor, Problem> {
         });
     };
 
-    let bad_cursor = |message| Err(Problem::bad_request("bad_cursor", message));
+    let bad_cursor = |message| Err(Problem::bad_cursor(message));
     let Some(cursor) = Cursor::decode(cursor) else {
         return bad_cursor("the cursor is invalid or incomplete");
     };

@@ -94,8 +94,8 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
             write_guard::require_empty_body(body, session.deadline()).await?;
             single::delete(session, key, &head).await
         }
-        (method, true) => Err(Problem::method_not_allowed(method, "GET, HEAD")),
-        (method, false) => Err(Problem::method_not_allowed(
+        (method, true) => Err(Problem::unsupported_method(method, "GET, HEAD")),
+        (method, false) => Err(Problem::unsupported_method(
             method,
             "GET, HEAD, PUT, DELETE",
         )),
@@ -104,11 +104,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
 
 fn key_from_path(path: &str) -> Result<Bytes, Problem> {
     let encoded = path.strip_prefix(KEY_PATH_PREFIX).unwrap_or_default();
-    let key = text::percent_decode(encoded).ok_or_else(|| {
-        Problem::bad_request(
-            "bad_key",
-            "a % in the key must be followed by two hex digits",
-        )
-    })?;
+    let key = text::percent_decode(encoded)
+        .ok_or_else(|| Problem::bad_key("a % in the key must be followed by two hex digits"))?;
     Ok(key.into())
 }

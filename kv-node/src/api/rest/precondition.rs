@@ -123,7 +123,7 @@ fn single_header_value(headers: &HeaderMap, name: HeaderName) -> Result<Option<&
 }
 
 fn bad_precondition(message: &str) -> Problem {
-    Problem::bad_request("bad_precondition", message)
+    Problem::bad_precondition(message)
 }
 
 #[cfg(test)]

@@ -273,7 +273,7 @@ fn parse_ttl_s(text: &str) -> Result<i64, Problem> {
 }
 
 fn bad_query(message: String) -> Problem {
-    Problem::bad_request("bad_query", message)
+    Problem::bad_query(message)
 }
 
 fn unknown_parameter(name: &str, supported: &[&str]) -> Problem {

@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, Uri};
+use http::{Method, Request, Uri};
 use kv_core::{
     AuthError, Error, KeyRange,
     internals::{
@@ -115,7 +115,7 @@ async fn remove(session: &Session, uri: &Uri, body: Body) -> Result<Response, Pr
 
 fn parse_prefix(uri: &Uri) -> Result<Bytes, Problem> {
     let prefix = Query::parse(uri, &["prefix"])?.prefix;
-    prefix.ok_or_else(|| Problem::bad_request("bad_query", "the query needs a prefix"))
+    prefix.ok_or_else(|| Problem::bad_query("the query needs a prefix"))
 }
 
 fn parse_limits(body: &[u8]) -> Result<QuotaLimits, Problem> {
@@ -125,7 +125,7 @@ fn parse_limits(body: &[u8]) -> Result<QuotaLimits, Problem> {
 
     limits.map_err(|error| {
         let message = format!("expected a JSON object with bytes_max, keys_max or both: {error}");
-        Problem::bad_request("bad_quota", message)
+        Problem::bad_quota(message)
     })
 }
 
@@ -161,36 +161,29 @@ async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Pro
         let message = format!(
             "{NOT_UPGRADED}, or uses --compatible-with: all members must support prefix quotas"
         );
-        return Err(Problem::new(StatusCode::CONFLICT, "not_upgraded", message));
+        return Err(Problem::not_upgraded(message));
     }
     Ok(())
 }
 
 fn to_problem(error: QuotaChangeError) -> Problem {
     match error {
-        QuotaChangeError::InvalidPrefix => Problem::bad_request(
-            "bad_quota",
-            format!("the prefix of a quota must be 1 to {PREFIX_BYTES_MAX} bytes of UTF-8"),
-        ),
+        QuotaChangeError::InvalidPrefix => Problem::bad_quota(format!(
+            "the prefix of a quota must be 1 to {PREFIX_BYTES_MAX} bytes of UTF-8"
+        )),
         QuotaChangeError::NoLimit => {
-            Problem::bad_request("bad_quota", "a quota needs bytes_max, keys_max or both")
+            Problem::bad_quota("a quota needs bytes_max, keys_max or both")
         }
         QuotaChangeError::Nested(other) => {
             let other = String::from_utf8_lossy(&other);
             let message = format!("quotas cannot be nested, and {other:?} already has one");
-            Problem::new(StatusCode::CONFLICT, "nested_quota", message)
+            Problem::nested_quota(message)
         }
-        QuotaChangeError::TooMany => Problem::new(
-            StatusCode::CONFLICT,
-            "too_many_quotas",
-            format!("a cluster can have at most {QUOTAS_MAX} prefix quotas"),
-        ),
+        QuotaChangeError::TooMany => Problem::too_many_quotas(format!(
+            "a cluster can have at most {QUOTAS_MAX} prefix quotas"
+        )),
         // Clients take a 404 to mean that the server lacks the route.
-        QuotaChangeError::NotFound => Problem::new(
-            StatusCode::CONFLICT,
-            "quota_not_found",
-            "no quota has exactly this prefix",
-        ),
+        QuotaChangeError::NotFound => Problem::quota_not_found("no quota has exactly this prefix"),
     }
 }
 

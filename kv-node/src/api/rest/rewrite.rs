@@ -107,7 +107,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
 }
 
 fn bad_query(message: impl Into<String>) -> Problem {
-    Problem::bad_request("bad_query", message)
+    Problem::bad_query(message)
 }
 
 /// Runs a rewrite within the limit on concurrent rewrites.

@@ -156,8 +156,7 @@ pub(super) async fn delete(
     let query = Query::parse(&head.uri, &["prev"])?;
     let precondition = Precondition::from_headers(&head.headers)?;
     if precondition == Some(Precondition::Absent) {
-        return Err(Problem::bad_request(
-            "bad_precondition",
+        return Err(Problem::bad_precondition(
             "a key that does not exist cannot be deleted",
         ));
     }
@@ -275,22 +274,16 @@ pub(super) fn is_cached_by_client(headers: &HeaderMap, mod_revision: i64) -> boo
 }
 
 fn key_not_found(revision: i64) -> Problem {
-    Problem::new(
-        StatusCode::NOT_FOUND,
-        "key_not_found",
-        "there is no such key",
-    )
-    .header(REVISION_HEADER, HeaderValue::from(revision))
+    Problem::key_not_found("there is no such key")
+        .header(REVISION_HEADER, HeaderValue::from(revision))
 }
 
 fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
-    let name = "precondition_failed";
-    let status = StatusCode::PRECONDITION_FAILED;
     let problem = match current {
-        None => Problem::new(status, name, "there is no such key"),
+        None => Problem::precondition_failed("there is no such key"),
         Some(kv) => {
             let message = format!("the key was last written at revision {}", kv.mod_revision);
-            Problem::new(status, name, message)
+            Problem::precondition_failed(message)
                 .header(header::ETAG, etag(kv.mod_revision))
                 .header(MOD_REVISION_HEADER, HeaderValue::from(kv.mod_revision))
         }

@@ -17,7 +17,7 @@ use axum::response::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream};
-use http::{HeaderMap, StatusCode, request::Parts};
+use http::{HeaderMap, request::Parts};
 use kv_core::{Error, Record, Revision, prefix_end};
 use serde_json::json;
 
@@ -147,13 +147,9 @@ async fn reject_future_event_id(session: &Session, next: Revision) -> Result<(),
     }
 
     match session.node().store().revision() {
-        current if last > current => Err(Problem::new(
-            StatusCode::GONE,
-            "future_event_id",
-            format!(
-                "Last-Event-ID is of revision {last}, but the store is at {current}: it may have been restored. Read the keys again"
-            ),
-        )),
+        current if last > current => Err(Problem::future_event_id(format!(
+            "Last-Event-ID is of revision {last}, but the store is at {current}: it may have been restored. Read the keys again"
+        ))),
         _ => Ok(()),
     }
 }
@@ -209,8 +205,7 @@ fn parse_resume_position(headers: &HeaderMap) -> Result<Option<Revision>, Proble
 
     match next {
         Some(next) => Ok(Some(next)),
-        None => Err(Problem::bad_request(
-            "bad_event_id",
+        None => Err(Problem::bad_event_id(
             "Last-Event-ID must be the ID of an event, such as 12 or 12.3",
         )),
     }

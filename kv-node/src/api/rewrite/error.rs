@@ -4,7 +4,6 @@
 //! error response of the HTTP API.
 
 use bytes::Bytes;
-use http::StatusCode;
 use kv_proto::{internals::messages, rewrite::REWRITE_BYTES_MAX};
 
 use crate::{
@@ -52,7 +51,7 @@ impl<E: Into<ApiError>> From<E> for RewriteError {
 
 impl From<RewriteError> for Problem {
     fn from(error: RewriteError) -> Problem {
-        let conflict = |message| Problem::new(StatusCode::CONFLICT, "changed", message);
+        let conflict = |message| Problem::changed(message);
         match error {
             RewriteError::Api(error) => error.into(),
             RewriteError::Changed {
@@ -95,12 +94,10 @@ impl From<RewriteError> for Problem {
                     "{}: the oldest revision left is {oldest}",
                     messages::HISTORY_COMPACTED
                 );
-                Problem::new(StatusCode::GONE, "history_compacted", message)
+                Problem::history_compacted(message)
             }
             RewriteError::TooLarge => too_large(),
-            RewriteError::NotUpgraded => {
-                Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED)
-            }
+            RewriteError::NotUpgraded => Problem::not_upgraded(NOT_UPGRADED),
         }
     }
 }
@@ -112,7 +109,7 @@ pub(in crate::api) fn too_large() -> Problem {
         messages::TOO_MANY_CHANGES,
         REWRITE_BYTES_MAX >> 20
     );
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_many_changes", message)
+    Problem::too_many_changes(message)
 }
 
 /// Quotes a key for an error message.

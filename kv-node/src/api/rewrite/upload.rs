@@ -36,7 +36,7 @@ pub(in crate::api) struct ImportOptions<'a> {
 }
 
 fn bad_import(reason: impl ToString) -> Problem {
-    Problem::bad_request("bad_import", reason.to_string())
+    Problem::bad_import(reason.to_string())
 }
 
 /// Parses a body, if the caller may read its keys and they fit. `entry_bytes_max` is the limit for

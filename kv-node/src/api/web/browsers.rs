@@ -154,14 +154,10 @@ impl Browsers {
             } else {
                 ""
             };
-            return Admission::Reject(Problem::new(
-                StatusCode::MISDIRECTED_REQUEST,
-                "unknown_host",
-                format!(
-                    "{host:?} is not an accepted host name of this node: use {alternative}https, or start the node with \
+            return Admission::Reject(Problem::unknown_host(format!(
+                "{host:?} is not an accepted host name of this node: use {alternative}https, or start the node with \
                      --host-whitelist {host}"
-                ),
-            ));
+            )));
         }
 
         if let Some(allowed_origin) = allowed_origin {
@@ -181,14 +177,10 @@ impl Browsers {
         let origin = origin
             .and_then(|origin| origin.to_str().ok())
             .unwrap_or("ORIGIN");
-        Admission::Reject(Problem::new(
-            StatusCode::FORBIDDEN,
-            "another_origin",
-            format!(
-                "cross-origin request from a browser: \
+        Admission::Reject(Problem::another_origin(format!(
+            "cross-origin request from a browser: \
                  to allow that page, start the node with --cors {origin}"
-            ),
-        ))
+        )))
     }
 
     /// The value of `Access-Control-Allow-Origin` if the origin is allowed.

@@ -25,13 +25,64 @@ pub(in crate::api) struct Problem {
     extra_fields: Map<String, Value>,
 }
 
+/// Defines a constructor of `Problem` for each name, and lists the names in `REST_ERRORS`.
+macro_rules! problems {
+    ($($name:ident => $status:ident,)*) => {
+        impl Problem {
+            $(pub(in crate::api) fn $name(message: impl Into<String>) -> Problem {
+                Problem::new(StatusCode::$status, stringify!($name), message)
+            })*
+        }
+
+        /// The name and the status of each error that has no [`ApiError`] variant. After these
+        /// errors, the request was not executed. The reference is generated from this table.
+        pub const REST_ERRORS: &[(&str, StatusCode)] =
+            &[$((stringify!($name), StatusCode::$status)),*];
+    };
+}
+
+problems! {
+    another_origin => FORBIDDEN,
+    bad_body => BAD_REQUEST,
+    bad_cursor => BAD_REQUEST,
+    bad_event_id => BAD_REQUEST,
+    bad_id => BAD_REQUEST,
+    bad_import => BAD_REQUEST,
+    bad_key => BAD_REQUEST,
+    bad_precondition => BAD_REQUEST,
+    bad_priority => BAD_REQUEST,
+    bad_query => BAD_REQUEST,
+    bad_quota => BAD_REQUEST,
+    body_timed_out => REQUEST_TIMEOUT,
+    changed => CONFLICT,
+    future_event_id => GONE,
+    future_time => BAD_REQUEST,
+    history_compacted => GONE,
+    key_not_found => NOT_FOUND,
+    leader_does_not_tell => BAD_GATEWAY,
+    method_not_allowed => METHOD_NOT_ALLOWED,
+    nested_quota => CONFLICT,
+    no_changes => CONFLICT,
+    no_priorities => CONFLICT,
+    no_report => SERVICE_UNAVAILABLE,
+    no_such_member => NOT_FOUND,
+    not_supported => BAD_REQUEST,
+    not_transferred => CONFLICT,
+    not_understood => BAD_REQUEST,
+    not_upgraded => CONFLICT,
+    precondition_failed => PRECONDITION_FAILED,
+    quota_not_found => CONFLICT,
+    starting => SERVICE_UNAVAILABLE,
+    time_ambiguous => BAD_REQUEST,
+    time_unknown => GONE,
+    too_many_changes => PAYLOAD_TOO_LARGE,
+    too_many_quotas => CONFLICT,
+    unknown_host => MISDIRECTED_REQUEST,
+}
+
 impl Problem {
-    /// An error that has no [`ApiError`] variant. The request was not executed.
-    pub(in crate::api) fn new(
-        status: StatusCode,
-        name: &'static str,
-        message: impl Into<String>,
-    ) -> Problem {
+    /// Private, so that every problem comes from [`REST_ERRORS`] or from an [`ApiError`].
+    fn new(status: StatusCode, name: &'static str, message: impl Into<String>) -> Problem {
         Problem {
             status,
             name,
@@ -42,20 +93,11 @@ impl Problem {
         }
     }
 
-    /// An invalid request.
-    pub(in crate::api) fn bad_request(name: &'static str, message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, name, message)
-    }
-
     /// A method that the path does not support. `allowed` lists those that it does.
-    pub(in crate::api) fn method_not_allowed(method: &Method, allowed: &'static str) -> Problem {
+    pub(in crate::api) fn unsupported_method(method: &Method, allowed: &'static str) -> Problem {
         let message = format!("{method} is not allowed here; use {allowed}");
-        Problem::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method_not_allowed",
-            message,
-        )
-        .header(header::ALLOW, HeaderValue::from_static(allowed))
+        Problem::method_not_allowed(message)
+            .header(header::ALLOW, HeaderValue::from_static(allowed))
     }
 
     /// The name that programs can test for.
@@ -93,25 +135,15 @@ pub(in crate::api) fn auth_challenge(
 /// The response to a method that a route does not support. The router adds the header `Allow`.
 pub(in crate::api) async fn wrong_method(method: Method) -> Problem {
     let message = format!("{method} is not allowed here; see the Allow header");
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        message,
-    )
+    Problem::method_not_allowed(message)
 }
 
 impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Problem {
         match error {
             BodyError::TooLarge => ApiError::RequestTooLarge.into(),
-            BodyError::Incomplete => {
-                Problem::bad_request("bad_body", "the request body is incomplete")
-            }
-            BodyError::TimedOut => Problem::new(
-                StatusCode::REQUEST_TIMEOUT,
-                "body_timed_out",
-                "the body did not arrive in time",
-            ),
+            BodyError::Incomplete => Problem::bad_body("the request body is incomplete"),
+            BodyError::TimedOut => Problem::body_timed_out("the body did not arrive in time"),
         }
     }
 }
@@ -206,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn allowed_methods_are_listed() {
         let (status, headers, _) =
-            render(Problem::method_not_allowed(&Method::POST, "GET, HEAD")).await;
+            render(Problem::unsupported_method(&Method::POST, "GET, HEAD")).await;
         assert_eq!(
             (status.as_u16(), &headers["allow"]),
             (405, &HeaderValue::from_static("GET, HEAD"))

@@ -30,7 +30,7 @@ const EMPTY_BODY_BYTES_MAX: usize = 1 << 10;
 pub(in crate::api) async fn reject_unsupported(request: Request, next: Next) -> Response {
     match rejection_message(&request) {
         None => next.run(request).await,
-        Some(message) => Problem::bad_request("not_supported", message).into_response(),
+        Some(message) => Problem::not_supported(message).into_response(),
     }
 }
 
@@ -84,8 +84,7 @@ pub(in crate::api) async fn require_empty_body(
 ) -> Result<(), Problem> {
     match body::read_to_end(body, EMPTY_BODY_BYTES_MAX, deadline).await {
         Ok(body) if matches!(body.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),
-        Ok(_) | Err(body::BodyError::TooLarge) => Err(Problem::bad_request(
-            "not_supported",
+        Ok(_) | Err(body::BodyError::TooLarge) => Err(Problem::not_supported(
             unsupported_message("a body") + ": put parameters into the query",
         )),
         Err(error) => Err(error.into()),

@@ -28,7 +28,7 @@ use kv_backup::{Backup, BackupError, internals::LogTerms};
 use kv_core::{Position, internals::Evidence};
 use kv_process::child::Group;
 use kv_store::StoreFault;
-use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge};
 use tokio::{
     process::Command,
     task::JoinError,
@@ -40,6 +40,7 @@ use super::backup;
 use crate::node::{
     archiver::policy::lacks_encryption_key, change_stream::ArchiveAndStandbyOptions,
 };
+use crate::telemetry::catalog;
 use crate::{
     consensus::raft::{
         leader::Leader,
@@ -60,9 +61,6 @@ const SYNC_BYTES: usize = 8 << 20;
 /// A backup is given up if nothing could be written for this long. Until then, nothing that it
 /// contains can be compacted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-
-const LAST_SUCCESS_METRIC: &str = "quorate_backup_last_success_timestamp_seconds";
-const FAILURES_METRIC: &str = "quorate_backup_failures_total";
 
 /// When backups are saved, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,15 +127,9 @@ pub(crate) async fn run(
     options: ArchiveAndStandbyOptions,
     write_stats: WriteStats,
 ) {
-    describe_gauge!(
-        LAST_SUCCESS_METRIC,
-        "When the last scheduled backup succeeded, in seconds since 1970."
-    );
-    describe_counter!(FAILURES_METRIC, "Scheduled backups that failed.");
-
     let scheduler = BackupScheduler {
-        last_success: gauge!(LAST_SUCCESS_METRIC),
-        failures: counter!(FAILURES_METRIC),
+        last_success: catalog::BACKUP_LAST_SUCCESS_TIMESTAMP.handle(),
+        failures: catalog::BACKUP_FAILURES.handle(),
         node,
         schedule,
         options,

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use metrics::{counter, describe_counter};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::telemetry::catalog;
 use crate::telemetry::client_id::ClientId;
-
-const REJECTIONS: &str = "quorate_limit_rejections_total";
 
 /// How long a bucket is reported after its first rejection.
 const BUCKET_LIFETIME: Duration = Duration::from_secs(60);
@@ -117,20 +115,20 @@ impl Bucket {
 }
 
 impl Rejections {
-    /// Registers the counter and its description for `/metrics`.
-    pub(crate) fn describe() {
-        describe_counter!(
-            REJECTIONS,
-            "Requests and connections rejected by a limit that clients share."
-        );
+    /// Sets initial values, so that `/metrics` shows these series before their first event.
+    pub(crate) fn register_metrics() {
         for limit in Limit::ALL {
-            counter!(REJECTIONS, "limit" => limit.metric_label()).increment(0);
+            catalog::LIMIT_REJECTIONS
+                .with_labels([limit.metric_label()])
+                .increment(0);
         }
     }
 
     /// Counts a rejected request or connection.
     pub(crate) fn record(&self, limit: Limit, client: ClientId) {
-        counter!(REJECTIONS, "limit" => limit.metric_label()).increment(1);
+        catalog::LIMIT_REJECTIONS
+            .with_labels([limit.metric_label()])
+            .increment(1);
 
         let mut buckets = self.0.lock();
         if let Some(bucket) = buckets.last_mut()

@@ -33,35 +33,18 @@ class Additions(unittest.TestCase):
         ):
             generator.render_pages()
 
-    def test_an_error_needs_a_remedy(self):
+    def test_a_metric_cannot_bypass_its_table(self) -> None:
         self.assert_insertion_fails(
-            "kv-node",
-            "Error::EmptyKey =>",
-            'Error::New => invalid("new", "quorate: new"),\n',
-            "node new",
-        )
-        self.assert_insertion_fails(
-            "kv-node",
-            "impl Problem {",
-            'New => Problem::bad_request("new", "why"),\n',
-            "rest new",
-        )
-        arm = 'ProxyError::New => "new",\n'
-        arm += '(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
-        self.assert_insertion_fails("loadbalancer", "(ProxyError::Full, _) =>", arm, "balancer New")
-
-    def test_an_error_of_an_unknown_form_is_not_skipped(self):
-        self.assert_insertion_fails(
-            "kv-node",
-            "Error::EmptyKey =>",
-            'Error::New => other("new", "text"),\n',
-            "cannot read",
+            "webapp", "REQUESTS.with_labels(", 'gauge!("new");\n', "declare the metric"
         )
 
-    def test_a_metric_needs_a_help_text(self):
-        self.assert_insertion_fails(
-            "webapp", "metrics::counter!(", 'gauge!("new");\n', "new has no help text"
-        )
+    def test_a_quoted_message_must_exist(self) -> None:
+        message = "quorate: too many concurrent requests from this address"
+        with (
+            sources_with_replacement("crates/serve", message, "another text"),
+            self.assertRaisesRegex(UnexpectedSource, "no longer has the message"),
+        ):
+            generator.render_pages()
 
     def test_a_limit_follows_its_constant(self):
         with sources_with_replacement(
@@ -83,17 +66,11 @@ class Additions(unittest.TestCase):
 class LineWrapping(unittest.TestCase):
     # Patterns and replacements that wrap the sources in other ways that rustfmt might choose.
     REWRITES = (
-        # Match arms and closures in blocks.
-        (r'(::\w+ =>) ("\w+"|\d+),\n', r"\1 {\n\2\n}\n"),
-        (r"\| (not_executed\(.*\));", r"| {\n\1\n};"),
         # Trailing commas.
         (r"(from_secs|\.range)\(([\w.=]+)\)", r"\1(\n\2,\n)"),
-        (r"\((ProxyError::\w+), _\)", r"(\n\1,\n_,\n)"),
-        (r"(for \w+ in \[)(.*)\] \{", r"\1\n\2,\n] {"),
         # Continuation lines and blank lines.
         (r"(?m)^( *(?:let \w+|(?:pub\S* )?const \w+: \S+) =) ", r"\1\n"),
-        (r" (\| ProxyError|<< \d)", r"\n\1"),
-        (r"(/// \d+: \w+) ", r"\1\n/// "),
+        (r" (<< \d)", r"\n\1"),
         (r";\n", ";\n\n"),
     )
 
@@ -117,20 +94,14 @@ class Parsing(unittest.TestCase):
     SOURCE = Source(
         crate="",
         path="lib.rs",
-        text='const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n',
+        text="const A: u32 = 1 << 15;\n",
     )
 
     def test_values(self):
         self.assertEqual(self.SOURCE.evaluate_number("A as usize / 2 - 1"), 16383)
         self.assertEqual(self.SOURCE.evaluate_number("Duration::from_secs(2 * 60)"), 120_000)
-        self.assertEqual(self.SOURCE.evaluate_string("TEXT"), 'a; "b" c')
         with self.assertRaises(UnexpectedSource):
             self.SOURCE.evaluate_number("size_of::<u64>()")
-
-    def test_brackets_in_strings_and_comments_end_no_argument(self):
-        self.assertEqual(
-            rust.list_items("f(\"),\", // a (\n g(1, 2), ')',) + h()"), ['"),"', "g(1, 2)", "')'"]
-        )
 
     def test_sizes_are_never_rounded(self):
         sizes = [limits.format_bytes(size) for size in (1572864, 1572865, 2 << 30, 512)]
