@@ -6,50 +6,31 @@ mod bounds;
 mod file;
 mod yaml;
 
-use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
+use std::{collections::BTreeSet, ffi::OsString, io, path::Path, sync::LazyLock};
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, Args as _, Command};
 use kv_process::{
     internals::{choose_raw_or_trimmed_path, trim_and_unquote},
     settings,
 };
 
-/// Flags that etcd does not have. A configuration file does not replace them, and they have no
-/// `ETCD_…` variables.
-const QUORATE_ONLY_FLAGS: &[&str] = &[
-    "archive",
-    "archive-retention",
-    "audit-log",
-    "audit-reads",
-    "backup-command",
-    "backup-dir",
-    "backup-interval",
-    "backup-keep",
-    "bootstrap-expect",
-    "compatible-with",
-    "demo",
-    "encrypt-to",
-    "etcd-version",
-    "ipv4-only",
-    "join",
-    "leader-priority",
-    "leave-on-terminate",
-    "max-voters",
-    "memory-budget",
-    "min-voters",
-    "reap-after",
-    "request-timeout",
-    "shared-data-dir",
-    "standby-cacert",
-    "standby-cert",
-    "standby-identity",
-    "standby-key",
-    "standby-of",
-    "standby-password-file",
-    "standby-user",
-    "zone",
-    "help",
-];
+use super::{Args, etcd_flags};
+
+/// The flags of etcd that a node implements, separated by spaces. [`etcd_flags`] has the others.
+const IMPLEMENTED_ETCD_FLAGS: &str = "\
+    advertise-client-urls auth-token auth-token-ttl auto-compaction-mode \
+    auto-compaction-retention auto-tls bcrypt-cost cert-file cipher-suites \
+    client-cert-allowed-hostname client-cert-auth client-crl-file corrupt-check-time cors \
+    data-dir discovery-srv discovery-srv-name election-timeout enable-log-rotation \
+    heartbeat-interval host-whitelist initial-advertise-peer-urls initial-cluster \
+    initial-cluster-state initial-cluster-token initial-corrupt-check key-file \
+    listen-client-http-urls listen-client-urls listen-metrics-urls listen-peer-urls log-format \
+    log-level log-outputs log-rotation-config-json logger max-learners max-request-bytes \
+    max-txn-ops metrics name peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname \
+    peer-cert-file peer-client-cert-auth peer-client-cert-file peer-client-key-file \
+    peer-crl-file peer-key-file peer-trusted-ca-file quota-backend-bytes \
+    self-signed-cert-validity snapshot-count tls-max-version tls-min-version trusted-ca-file \
+    wal-dir watch-progress-notify-interval";
 const CONFIG_FILE: &str = "config-file";
 
 /// Why a configuration file cannot be used.
@@ -116,7 +97,7 @@ pub fn translate(
     if let Some(file) = &file {
         let file_args = read_config_file(command, file, read_file, warn)?;
         args.retain(|argument| match argument {
-            Argument::Flag(name, _) if !QUORATE_ONLY_FLAGS.contains(&name.as_str()) => {
+            Argument::Flag(name, _) if !is_quorate_only(name) => {
                 warn(no_effect_warning(&format!("--{name}")));
                 false
             }
@@ -146,10 +127,7 @@ fn add_flags_from_env(
     warn: &mut dyn FnMut(String),
 ) {
     for arg in command.get_arguments() {
-        let Some(name) = arg
-            .get_long()
-            .filter(|name| !QUORATE_ONLY_FLAGS.contains(name))
-        else {
+        let Some(name) = arg.get_long().filter(|name| !is_quorate_only(name)) else {
             continue;
         };
         if args.iter().any(|argument| argument.is_flag(name)) {
@@ -231,7 +209,7 @@ pub fn variables(command: &Command) -> Vec<String> {
         .flat_map(flag_names)
         .chain([CONFIG_FILE]);
     names
-        .filter(|name| !QUORATE_ONLY_FLAGS.contains(name))
+        .filter(|name| !is_quorate_only(name))
         .map(etcd_variable_name)
         .collect()
 }
@@ -281,6 +259,24 @@ impl Argument {
             Argument::Other(argument) => argument,
         }
     }
+}
+
+/// Whether a node has this flag, but etcd does not. A configuration file does not replace such a
+/// flag, and it has no `ETCD_…` variable.
+fn is_quorate_only(name: &str) -> bool {
+    static NAMES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
+        let node = Args::augment_args(Command::new("node"));
+        let flags = node.get_arguments().filter_map(Arg::get_long);
+        let mut names: BTreeSet<_> = flags.chain(["help"]).map(str::to_owned).collect();
+
+        let unimplemented = etcd_flags::FLAGS.iter().map(|flag| flag.name);
+        for etcd_flag in IMPLEMENTED_ETCD_FLAGS.split(' ').chain(unimplemented) {
+            names.remove(etcd_flag);
+        }
+        names
+    });
+
+    NAMES.contains(name)
 }
 
 /// All names of a flag.
@@ -368,8 +364,6 @@ fn parse_arguments(
 
 #[cfg(test)]
 mod tests {
-    use clap::Args;
-
     use super::*;
 
     const NO_VARIABLES: &[(&str, &str)] = &[];
@@ -389,6 +383,17 @@ mod tests {
             .map(|argument| argument.into_string().unwrap())
             .collect();
         args.join(" ")
+    }
+
+    #[test]
+    fn every_implemented_flag_of_etcd_exists() {
+        let command = Args::augment_args(Command::new("node"));
+        for name in IMPLEMENTED_ETCD_FLAGS.split(' ') {
+            assert_eq!(
+                find_flag(&command, name).and_then(Arg::get_long),
+                Some(name)
+            );
+        }
     }
 
     #[test]
