@@ -15,11 +15,11 @@ use kv_tls::ClientTls;
 use crate::backend::health::Thresholds;
 use crate::balancer::{Balancer, StartError};
 use crate::check::CheckTiming;
-use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
-use crate::flags::AllFlags;
+use crate::config::{ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
 use crate::flags::args::{Args, Options};
 use crate::flags::public::{ExplicitAddresses, PublicFlags};
 use crate::flags::tls::ClientRestrictions;
+use crate::flags::{AllFlags, PortFlags};
 use crate::telemetry::access_log::AccessLog;
 use crate::upstream::Limits;
 use crate::upstream::login::Login;
@@ -69,10 +69,6 @@ impl Settings {
             nodes: config.nodes,
             web: config.web,
             stats: config.stats,
-            // These two are the ports that browsers use, if port forwarding changes them.
-            console_port: None,
-            site_port: None,
-            stats_page_port: None,
             redirect: config.redirect,
             discovery_interval: config.discovery_interval,
             drain_timeout: config.drain_timeout,
@@ -87,8 +83,7 @@ impl Settings {
             login: config.login,
             trusted_proxies: options.trusted_proxies.clone(),
             has_cache: !options.no_cache,
-            writes_per_minute: None,
-            requests_per_client: None,
+            newer: NewerSettings::default(),
         }
     }
 }
@@ -151,9 +146,7 @@ impl Flags {
             explicit_addresses: ExplicitAddresses::default(),
             args,
             options,
-            console_port: None,
-            site_port: None,
-            stats_page_port: None,
+            ports: PortFlags::default(),
             client_restrictions: ClientRestrictions::default(),
             public: PublicFlags::default(),
         }

@@ -79,14 +79,6 @@ pub struct Settings {
     pub web: Option<PoolConfig>,
     /// Address of the stats listener.
     pub stats: SocketAddr,
-    /// The port at which browsers reach the nodes' listener, and thus their console, if port
-    /// forwarding makes it differ from the listening port.
-    pub console_port: Option<u16>,
-    /// The port at which browsers reach the web listener, if port forwarding makes it differ from
-    /// the listening port.
-    pub site_port: Option<u16>,
-    /// The port at which browsers reach the stats listener, if it differs in the same way.
-    pub stats_page_port: Option<u16>,
     /// Redirects clients to HTTPS.
     pub redirect: Option<Redirect>,
     /// Interval at which names are resolved and the member list is fetched.
@@ -116,6 +108,22 @@ pub struct Settings {
     pub trusted_proxies: Vec<AddressRange>,
     /// Whether the web listener caches responses that allow it.
     pub has_cache: bool,
+    /// The settings that the released types lack.
+    pub newer: NewerSettings,
+}
+
+/// Settings that the released `Config` and `Options` lack. Programs that use those types get the
+/// defaults.
+#[derive(Debug, Clone, Default)]
+pub struct NewerSettings {
+    /// The port at which browsers reach the nodes' listener, and thus their console, if port
+    /// forwarding makes it differ from the listening port.
+    pub console_port: Option<u16>,
+    /// The port at which browsers reach the web listener, if port forwarding makes it differ from
+    /// the listening port.
+    pub site_port: Option<u16>,
+    /// The port at which browsers reach the stats listener, if it differs in the same way.
+    pub stats_page_port: Option<u16>,
     /// How often each client can write on the web listener. `None`: without a limit.
     pub writes_per_minute: Option<NonZeroU32>,
     /// Maximum number of requests that one client can have in flight to the web apps. `None`: only

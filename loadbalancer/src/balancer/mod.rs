@@ -275,7 +275,7 @@ fn start_pool(
         port.security = Security::Either(tls);
     }
 
-    let requests_per_client = background_tasks.settings.requests_per_client;
+    let requests_per_client = background_tasks.settings.newer.requests_per_client;
     let pool = Pool::for_listener(kind, port.clients.clone())
         .with_requests_per_client(requests_per_client.filter(|_| kind == Kind::Web));
     let pool = Arc::new(pool);
@@ -310,7 +310,7 @@ fn start_pool(
         is_secure,
     )
     .with_cache(background_tasks.settings.has_cache)
-    .with_write_limit(background_tasks.settings.writes_per_minute)
+    .with_write_limit(background_tasks.settings.newer.writes_per_minute)
     .with_service_health(health)
     .with_trusted_proxies(background_tasks.settings.trusted_proxies.clone());
     let listener = ProxyListener::start(port, listener, proxy, pool, responses);
@@ -320,9 +320,9 @@ fn start_pool(
 /// The ports for the links on the stats page and in the console.
 fn published_ports(settings: &Settings) -> PublishedPorts {
     PublishedPorts {
-        console: settings.console_port,
-        site: settings.site_port,
-        stats: settings.stats_page_port,
+        console: settings.newer.console_port,
+        site: settings.newer.site_port,
+        stats: settings.newer.stats_page_port,
     }
 }
 

@@ -19,7 +19,7 @@ use crate::telemetry::access_log::AccessLog;
 use crate::backend::health::Thresholds;
 use crate::balancer::StartError;
 use crate::check::CheckTiming;
-use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
+use crate::config::{ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
 use crate::flags::args::{Args, Options};
 use crate::flags::public::{ExplicitAddresses, PublicFlags};
 use crate::flags::tls::ClientRestrictions;
@@ -41,19 +41,26 @@ pub struct AllFlags {
     pub(crate) args: Args,
     #[command(flatten)]
     pub(crate) options: Options,
-    /// Port in the statistics page's link to the console [default: the port of --listen-client]
-    #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
-    pub(crate) console_port: Option<u16>,
-    /// Port in the links to the site [default: the port of --listen-http]
-    #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
-    pub(crate) site_port: Option<u16>,
-    /// Port in the console's link to the statistics page [default: the port of --listen-stats]
-    #[arg(long, value_name = "PORT", env = "QUORATE_STATS_PAGE_PORT")]
-    pub(crate) stats_page_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) ports: PortFlags,
     #[command(flatten)]
     pub(crate) client_restrictions: ClientRestrictions,
     #[command(flatten)]
     pub(crate) public: PublicFlags,
+}
+
+/// The ports that browsers use, if port forwarding changes them.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct PortFlags {
+    /// Port in the statistics page's link to the console [default: the port of --listen-client]
+    #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
+    console_port: Option<u16>,
+    /// Port in the links to the site [default: the port of --listen-http]
+    #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
+    site_port: Option<u16>,
+    /// Port in the console's link to the statistics page [default: the port of --listen-stats]
+    #[arg(long, value_name = "PORT", env = "QUORATE_STATS_PAGE_PORT")]
+    stats_page_port: Option<u16>,
 }
 
 impl AllFlags {
@@ -84,9 +91,7 @@ impl AllFlags {
             explicit_addresses,
             mut args,
             options,
-            console_port,
-            site_port,
-            stats_page_port,
+            ports,
             client_restrictions,
             public,
         } = self;
@@ -132,9 +137,6 @@ impl AllFlags {
             nodes: Some(nodes).filter(PoolConfig::is_enabled),
             web: Some(web).filter(PoolConfig::is_enabled),
             stats: args.listen_stats,
-            console_port,
-            site_port,
-            stats_page_port,
             redirect: args.redirect_http.map(|listen| Redirect {
                 listen,
                 https_port: args.https_port.unwrap_or(args.listen_http.port()),
@@ -174,8 +176,13 @@ impl AllFlags {
             store,
             trusted_proxies: options.trusted_proxies,
             has_cache: !options.no_cache,
-            writes_per_minute: public.writes_per_minute(),
-            requests_per_client: public.requests_per_client(),
+            newer: NewerSettings {
+                console_port: ports.console_port,
+                site_port: ports.site_port,
+                stats_page_port: ports.stats_page_port,
+                writes_per_minute: public.writes_per_minute(),
+                requests_per_client: public.requests_per_client(),
+            },
         })
     }
 }
@@ -300,7 +307,7 @@ mod tests {
             let (web, nodes) = (settings.web.unwrap(), settings.nodes.unwrap());
             let observed = format!(
                 "{} {} {} {:?}",
-                web.listen, nodes.listen, settings.stats, settings.writes_per_minute
+                web.listen, nodes.listen, settings.stats, settings.newer.writes_per_minute
             );
             assert_eq!(observed, expected, "{line}");
         }
