@@ -474,7 +474,7 @@ mod tests {
             let (groups, _) = groups.split_once("Options:").unwrap();
             assert!(
                 !groups.contains("Other commands:"),
-                "add them to GROUPS: {help}"
+                "add them to GROUPS in command_table.rs: {help}"
             );
             assert!(groups.contains("\nKeys:\n  get "), "{help}");
 

@@ -6,25 +6,7 @@
 
 use clap::Command;
 
-/// Each heading, with the names of its commands separated by spaces. The list covers both `quorate`
-/// and `kv-client`; commands that a program does not have are skipped.
-const GROUPS: [(&str, &str); 9] = [
-    ("Servers", "demo node balancer web announce services"),
-    ("Keys", "get put edit ls del txn watch names"),
-    ("History", "history undo revert compact"),
-    ("Leases and locks", "lease lock elect"),
-    (
-        "Cluster",
-        "status top health endpoint member cluster move-leader alarm defrag quota",
-    ),
-    (
-        "Backups and migration",
-        "snapshot archive standby export import migrate recover salvage",
-    ),
-    ("Security", "user role auth certs"),
-    ("Testing", "bench check chaos"),
-    ("This program", "repl completion version help"),
-];
+use crate::command_table::GROUPS;
 
 /// Groups the commands of `program` by subject in `-h` and `--help`. Commands that are added
 /// afterwards are not listed.
@@ -41,12 +23,13 @@ pub fn with_grouped_help(program: Command) -> Command {
         .unwrap_or(0);
 
     let mut sections = String::new();
-    for (heading, names) in GROUPS {
+    for &(heading, rows) in GROUPS {
         let mut commands = Vec::new();
-        for name in names.split(' ') {
+        // Commands that this program does not have are skipped.
+        for row in rows {
             if let Some(index) = ungrouped
                 .iter()
-                .position(|command| command.get_name() == name)
+                .position(|command| command.get_name() == row.name)
             {
                 commands.push(ungrouped.remove(index));
             }

@@ -13,14 +13,9 @@ use kv_client::{internals::ZERO_KEY, prefix_end};
 use kv_process::internals::shell_quote;
 use kv_proto::cluster::{Cluster, Problem};
 
-use crate::{caller::Caller, global::Global, program::NODE_PROGRAM, words};
+use crate::{caller::Caller, command_table, global::Global, program::NODE_PROGRAM, words};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-
-/// The subcommands that nodes suggest in `status` and that need connection flags.
-const CLIENT_SUBCOMMANDS: [&str; 9] = [
-    "alarm", "compact", "defrag", "get", "import", "lease", "member", "quota", "top",
-];
 
 /// The program and the flags with which this command reached its cluster.
 pub(crate) struct HintCommandBuilder {
@@ -123,9 +118,7 @@ impl HintCommandBuilder {
 fn client_arguments(command: &str) -> Option<&str> {
     let arguments = command.strip_prefix(NODE_PROGRAM)?.strip_prefix(' ')?;
     let subcommand = arguments.split(' ').next()?;
-    CLIENT_SUBCOMMANDS
-        .contains(&subcommand)
-        .then_some(arguments)
+    command_table::is_in_remedies(subcommand).then_some(arguments)
 }
 
 /// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it.

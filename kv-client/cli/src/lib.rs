@@ -16,6 +16,7 @@ pub mod bench;
 mod bug_report;
 mod caller;
 mod check;
+mod command_table;
 mod commands;
 mod compat;
 mod confirm;

@@ -16,6 +16,7 @@ use clap::{Arg, Command, Error};
 use kv_process::settings;
 
 use super::concise::options_help;
+use crate::command_table;
 
 /// Replaces the suggestions in an error that `program` has returned for `words`, which exclude the
 /// program's name. Also answers `help options`, which is an unknown command to clap.
@@ -83,7 +84,7 @@ impl<'a> SelectedCommand<'a> {
     /// Whether the command cannot destroy data, interrupt service or weaken security. A group of
     /// commands is not safe, because the rest of the line may name any of them.
     fn is_safe(&self) -> bool {
-        danger::is_safe_command(&self.path.join(" "))
+        command_table::is_safe(&self.path.join(" "))
     }
 
     /// Whether the subcommand `name` is safe to suggest. A group such as `member` always is,
@@ -93,7 +94,7 @@ impl<'a> SelectedCommand<'a> {
             return name == "help";
         };
         let path = [&self.path[..], &[command.get_name()]].concat();
-        command.has_subcommands() || danger::is_safe_command(&path.join(" "))
+        command.has_subcommands() || command_table::is_safe(&path.join(" "))
     }
 
     /// The path with the program's name.

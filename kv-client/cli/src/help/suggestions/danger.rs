@@ -1,13 +1,4 @@
-//! Which commands and flags can destroy data, interrupt service or weaken security.
-
-/// This is an allowlist, so a new command is not suggested until it has been added here.
-const SAFE_COMMANDS: &str = "\
-    get, ls, edit, watch, history, export, lock, elect, status, top, health, services, repl, completion, \
-    version, demo, node, balancer, web, announce, certs, alarm list, archive list, archive verify, \
-    auth status, cluster autopilot, endpoint hashkv, endpoint health, endpoint status, lease grant, \
-    lease keep-alive, lease list, lease timetolive, member list, names export, names list, \
-    role add, role get, role list, \
-    quota list, snapshot save, snapshot status, user add, user get, user list";
+//! Which flags can destroy data, interrupt service or weaken security.
 
 /// Words that mark a flag as one that overrides a safeguard.
 const OVERRIDE_WORDS: [&str; 7] = [
@@ -28,11 +19,6 @@ const DANGEROUS_FLAGS: [&str; 12] = [
     "--no-password",
     "--prune",
 ];
-
-/// `path` is the command without the program's name, such as `member list`.
-pub(super) fn is_safe_command(path: &str) -> bool {
-    SAFE_COMMANDS.split(", ").any(|safe| safe == path)
-}
 
 pub(super) fn is_dangerous_flag(flag: &str) -> bool {
     DANGEROUS_FLAGS.contains(&flag) || flag.split('-').any(|word| OVERRIDE_WORDS.contains(&word))
