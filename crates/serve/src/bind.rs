@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpSocket};
 
 /// Connections that the kernel holds until they are accepted. After a restart, all clients connect
 /// at once, and each one that finds the queue full waits for a second.
-const BACKLOG: u32 = 1024;
+pub(crate) const BACKLOG: u32 = 1024;
 
 /// Listens on an address.
 ///

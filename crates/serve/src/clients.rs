@@ -79,6 +79,8 @@ pub(crate) struct Connection {
     reservation: Allocation,
     /// Whether the client has sent the preface of HTTP/2 or a request.
     is_established: AtomicBool,
+    /// Whether the port has stopped, so that the next response is the connection's last.
+    is_closing: AtomicBool,
     requests: AtomicUsize,
 }
 
@@ -191,6 +193,7 @@ impl Clients {
             client: self.get_or_insert_client(address),
             reservation,
             is_established: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
         }))
     }
@@ -301,6 +304,15 @@ impl Connection {
         Some(guard)
     }
 
+    pub(crate) fn has_requests(&self) -> bool {
+        self.requests.load(Relaxed) > 0
+    }
+
+    /// Makes the next response the connection's last.
+    pub(crate) fn mark_closing(&self) {
+        self.is_closing.store(true, Relaxed);
+    }
+
     /// Whether several requests are in progress, whose responses may be ready soon.
     pub(crate) fn has_concurrent_requests(&self) -> bool {
         self.requests.load(Relaxed) > 1
@@ -328,6 +340,13 @@ impl Connection {
             () = timed_out => "the client sent no request",
             () = poll_fn(|context| self.reservation.state.poll_evicted(context)) => "closed while idle to make room",
         }
+    }
+}
+
+impl RequestGuard {
+    /// Whether the connection closes after this request's response.
+    pub(crate) fn is_last_request(&self) -> bool {
+        self.0.is_closing.load(Relaxed)
     }
 }
 

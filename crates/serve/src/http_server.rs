@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode, header::CONNECTION};
 use hyper::{
     body::Incoming,
     server::conn::{http1, http2},
@@ -30,6 +30,7 @@ use crate::{
     response_abort::StreamExecutor,
     sniff::{SniffedStream, sniff},
     startup_gate::{self, StartupGate},
+    stop_grace::StopGrace,
     upgrade::PendingUpgrade,
     write_batching::BatchingStream,
 };
@@ -66,6 +67,7 @@ pub(crate) struct HttpServer<'a> {
     pub clients: &'a Clients,
     /// Ends connections once their requests have finished.
     pub stop: &'a CancellationToken,
+    pub stop_grace: StopGrace<'a>,
     /// How long a connection may be silent after its first request.
     pub idle_timeout: Duration,
     /// Flow-control window of an HTTP/2 request.
@@ -81,12 +83,8 @@ impl HttpServer<'_> {
         service: BoxService,
     ) -> Result<(), BoxError> {
         // `sniff` reads the first bytes to tell HTTP/2 from HTTP/1.1.
-        let Some(stream) = self
-            .stop
-            .run_until_cancelled(sniff(stream))
-            .await
-            .transpose()?
-        else {
+        let sniffed = self.stop_grace.run_before_first_request(sniff(stream));
+        let Some(stream) = sniffed.await.transpose()? else {
             return Ok(());
         };
 
@@ -106,17 +104,21 @@ impl HttpServer<'_> {
     ) -> Result<(), BoxError> {
         let upgrade = PendingUpgrade::default();
         let service_upgrade = upgrade.clone();
+        let service_connection = Arc::clone(&connection);
         let service = service_fn(move |request| {
             let upgrade = service_upgrade.clone();
-            handle_request(&connection, &service, request, move |response, guard| {
+            let finish = move |mut response, guard| {
+                announce_close_if_last(&mut response, &guard);
                 upgrade.intercept_response(response, guard)
-            })
+            };
+            handle_request(&service_connection, &service, request, finish)
         });
 
         let mut http = self
             .http1_builder()
             .serve_connection(TokioIo::new(stream), service);
-        serve_until_stopped(Pin::new(&mut http), self.stop).await?;
+        let stopped = self.stop_grace.wait_for_last_request(&connection);
+        serve_until_stopped(Pin::new(&mut http), stopped).await?;
 
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         // `stream_receiver` gets the stream back once the upgrade handler has dropped it.
@@ -219,7 +221,7 @@ impl HttpServer<'_> {
             self.http2_builder()
                 .serve_connection(TokioIo::new(stream), service)
         );
-        let mut http = pin!(serve_until_stopped(http, stop));
+        let mut http = pin!(serve_until_stopped(http, stop.cancelled()));
         std::future::poll_fn(|context| yield_state.poll_connection(http.as_mut(), context)).await
     }
 
@@ -259,14 +261,22 @@ impl HttpServer<'_> {
 
 async fn serve_until_stopped(
     mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
-    stop: &CancellationToken,
+    stopped: impl Future<Output = ()>,
 ) -> Result<(), BoxError> {
     tokio::select! {
         biased;
         result = connection.as_mut() => return Ok(result?),
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+        () = stopped => connection.as_mut().graceful_shutdown(),
     }
     Ok(connection.await?)
+}
+
+/// Tells an HTTP/1.1 client to send no further request on a connection of a port that has stopped.
+fn announce_close_if_last(response: &mut Response<BoxBody>, guard: &RequestGuard) {
+    if guard.is_last_request() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(CONNECTION, close);
+    }
 }
 
 /// Calls the service, unless the client has too many requests in progress. `finish` prepares the

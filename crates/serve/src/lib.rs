@@ -31,6 +31,7 @@ mod response_abort;
 mod shutdown;
 mod sniff;
 mod startup_gate;
+mod stop_grace;
 mod upgrade;
 mod write_batching;
 
@@ -58,6 +59,7 @@ use http_server::{BoxService, HttpServer};
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use response::{BoxBody, BoxError};
 pub use response_abort::ends_with;
+use stop_grace::StopGrace;
 pub use upgrade::Upgrade;
 
 /// For the other crates of Quorate. It changes without notice.
@@ -225,7 +227,16 @@ impl Port {
                 }
             }
 
-            drop(listener);
+            for (stream, address) in listener.close() {
+                if let Some(connection) = self.clients.connect(address.ip()) {
+                    connections.spawn(contain_panics(self.clone().serve_connection(
+                        stream,
+                        address,
+                        connection,
+                        make_service.clone(),
+                    )));
+                }
+            }
             self.drain(connections).await
         })
     }
@@ -344,16 +355,16 @@ impl Port {
         stream: TcpStream,
         address: SocketAddr,
     ) -> io::Result<Option<(AnyStream, Sender)>> {
+        let grace = self.stop_grace();
         let tls = match &self.security {
             Security::Plain => None,
             Security::Tls(tls) => Some(tls),
             Security::Either(tls) => {
-                let is_tls = self.stop.run_until_cancelled(begins_tls(&stream)).await;
-                match is_tls.transpose()? {
-                    Some(true) => Some(tls),
-                    // `None` means that the port has stopped, which `HttpServer` handles.
-                    Some(false) | None => None,
-                }
+                let is_tls = grace.run_before_first_request(begins_tls(&stream)).await;
+                let Some(is_tls) = is_tls.transpose()? else {
+                    return Ok(None);
+                };
+                is_tls.then_some(tls)
             }
         };
 
@@ -368,7 +379,7 @@ impl Port {
 
         // Boxed, because every connection would otherwise keep room for this future.
         let accept = Box::pin(tls.accept(stream));
-        match self.stop.run_until_cancelled(accept).await {
+        match grace.run_before_first_request(accept).await {
             None => Ok(None),
             Some(Ok((stream, certificate))) => {
                 sender.certificate = certificate;
@@ -383,10 +394,18 @@ impl Port {
         }
     }
 
+    fn stop_grace(&self) -> StopGrace<'_> {
+        StopGrace {
+            stop: &self.stop,
+            drain_timeout: self.drain_timeout,
+        }
+    }
+
     fn http_server(&self) -> HttpServer<'_> {
         HttpServer {
             clients: &self.clients,
             stop: &self.stop,
+            stop_grace: self.stop_grace(),
             idle_timeout: self.timing.next,
             window_bytes: self.window_bytes,
         }

@@ -15,6 +15,8 @@ use kv_process::private::share as apply_initial_umask;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
+use crate::bind::BACKLOG;
+
 /// The address of all clients of a Unix socket: they are on this machine.
 const UNIX_CLIENT_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -101,6 +103,27 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
+    /// Closes the socket. Returns the TCP connections that were waiting to be accepted, which the
+    /// kernel would reset although their clients may have sent a request.
+    pub(crate) fn close(self) -> Vec<(TcpStream, SocketAddr)> {
+        let Listener::Tcp(listener) = self else {
+            return Vec::new();
+        };
+        // tokio accepts only after its reactor has reported a connection, which may be too late.
+        let Ok(listener) = listener.into_std() else {
+            return Vec::new();
+        };
+
+        let waiting = std::iter::from_fn(|| listener.accept().ok()).take(BACKLOG as usize);
+        let registered = waiting.filter_map(|(stream, address)| {
+            // These fail only if the connection has ended already.
+            stream.set_nonblocking(true).ok()?;
+            stream.set_nodelay(true).ok()?;
+            Some((TcpStream::from_std(stream).ok()?, address))
+        });
+        registered.collect()
+    }
+
     /// Accepts a connection.
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
