@@ -212,6 +212,12 @@ impl Session {
         self.hold_policy.client
     }
 
+    /// Whether a proxy has forwarded the request. The client's other requests may then have gone to
+    /// other members.
+    pub(in crate::api) fn is_forwarded(&self) -> bool {
+        self.source.client.is_some()
+    }
+
     /// Identifies the caller. Tokens are ignored while authentication is disabled.
     pub(in crate::api) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {

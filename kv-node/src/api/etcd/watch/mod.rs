@@ -8,6 +8,7 @@
 
 mod body;
 mod encoding;
+mod from_now;
 mod responses;
 mod stream;
 

@@ -33,6 +33,7 @@ use tonic::{Code, Status};
 use super::{
     body::ResponseBatch,
     encoding::EncodingProfile,
+    from_now,
     responses::{PendingResponse, ResponseSplitter},
 };
 use crate::{
@@ -340,17 +341,24 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     /// Serves a request and those that have arrived with it, so that their responses share a frame.
     async fn handle_requests(&mut self, first: Option<Result<WatchRequest, Status>>) {
-        let mut first = Some(first);
-        for _ in 0..REQUEST_BATCH_MAX {
-            // The outer `None` means that no request is ready, the inner one that they have ended.
-            match first.take().or_else(|| self.requests.next().now_or_never()) {
-                Some(Some(Ok(request))) => self.handle_request(request).await,
-                Some(Some(Err(status))) => return self.end(status),
-                Some(None) => {
-                    self.requests_ended = true;
-                    return;
-                }
-                None => return,
+        // The outer `None` means that no request is ready, the inner one that they have ended.
+        let mut batch = vec![first];
+        while batch.len() < REQUEST_BATCH_MAX
+            && matches!(batch.last(), Some(Some(Ok(_))))
+            && let Some(next) = self.requests.next().now_or_never()
+        {
+            batch.push(next);
+        }
+
+        if batch.iter().flatten().flatten().any(from_now::is_requested) {
+            from_now::wait_for_acknowledged_writes(&self.session).await;
+        }
+
+        for request in batch {
+            match request {
+                Some(Ok(request)) => self.handle_request(request).await,
+                Some(Err(status)) => return self.end(status),
+                None => self.requests_ended = true,
             }
             if self.has_ended {
                 return;
