@@ -4,7 +4,12 @@
 //! that stops deletes its key; if it crashes, the key expires with the lease. If someone else
 //! changes or deletes the key, it is written again.
 //!
+//! Among services that announce the same path, balancers choose the one with the oldest claim. An
+//! instance therefore carries on the claims of its service's other instances ([`claims`]).
+//!
 //! A refusal is an error that retrying cannot resolve, such as a missing permission.
+
+mod claims;
 
 use std::future::Future;
 use std::time::Duration;
@@ -14,6 +19,7 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Watch
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
+use self::claims::Claims;
 use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 
 /// TTL of the lease in seconds: a dead instance stays listed for this long.
@@ -87,6 +93,25 @@ pub struct Announcement {
     health: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     protocol: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check_timeout: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    idle_timeout: Option<String>,
+}
+
+/// An announcement that has been written to the store.
+struct Registration {
+    lease: Lease,
+    value: Bytes,
+}
+
+/// The value of an announcement's key.
+#[derive(Serialize)]
+struct StoredValue<'a> {
+    #[serde(flatten)]
+    announcement: &'a Announcement,
+    #[serde(skip_serializing_if = "Claims::is_empty")]
+    claimed_at: &'a Claims,
 }
 
 /// The result of checking the stored announcement.
@@ -108,6 +133,8 @@ impl Announcement {
             name: None,
             health: None,
             protocol: None,
+            check_timeout: None,
+            idle_timeout: None,
         }
     }
 
@@ -134,12 +161,29 @@ impl Announcement {
         self
     }
 
+    /// Sets how long the instance may take to answer a health check. A server with a single worker
+    /// needs more than its slowest request takes.
+    #[must_use]
+    pub fn check_timeout(mut self, timeout: Duration) -> Announcement {
+        self.check_timeout = Some(format_timeout(timeout));
+        self
+    }
+
+    /// Sets how long the service may pause in the body of a response. Streams such as server-sent
+    /// events may pause for any time.
+    #[must_use]
+    pub fn idle_timeout(mut self, timeout: Duration) -> Announcement {
+        self.idle_timeout = Some(format_timeout(timeout));
+        self
+    }
+
     /// The instance's key in the store.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// The instance's value in the store.
+    /// The instance's value in the store. If the service had claimed one of the paths before, the
+    /// stored value also has the field `claimed_at`.
     pub fn value(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
@@ -147,11 +191,11 @@ impl Announcement {
     /// Keeps the announcement in the store until `stop` resolves, then withdraws it. Replaces a
     /// lost lease, and retries after every error.
     pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
-        let initial_lease = None;
+        let registration = None;
         // `stop` may interrupt a put. If it still takes effect, the key expires with its lease.
         tokio::select! {
             () = stop => {}
-            () = self.register_whenever_lost(&client, initial_lease) => {}
+            () = self.register_whenever_lost(&client, registration, Claims::default()) => {}
         }
         self.withdraw(&client).await;
     }
@@ -168,8 +212,12 @@ impl Announcement {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<(), Error> {
         let announcing = async {
-            let lease = self.register(&client, Error::is_refusal).await?;
-            self.register_whenever_lost(&client, Some(lease)).await;
+            let mut claims = Claims::default();
+            let registration = self
+                .register(&client, &mut claims, Error::is_refusal)
+                .await?;
+            self.register_whenever_lost(&client, Some(registration), claims)
+                .await;
             Ok(())
         };
         tokio::select! {
@@ -181,15 +229,25 @@ impl Announcement {
         Ok(())
     }
 
-    /// Writes the key whenever it is lost. `lease` is that of the key, or `None` if the key has to
-    /// be written first. Never returns.
-    async fn register_whenever_lost(&self, client: &Client, mut lease: Option<Lease>) {
+    /// Writes the key whenever it is lost. `registration` is `None` if the key has to be written
+    /// first. Never returns.
+    async fn register_whenever_lost(
+        &self,
+        client: &Client,
+        mut registration: Option<Registration>,
+        mut claims: Claims,
+    ) {
         loop {
-            lease = match lease {
-                Some(lease) => self.wait_until_lost(client, lease).await,
+            registration = match registration {
+                Some(Registration { lease, value }) => {
+                    let lease = self.wait_until_lost(client, lease, &value).await;
+                    lease.map(|lease| Registration { lease, value })
+                }
                 None => {
                     let no_error_is_final = |_: &Error| false;
-                    self.register(client, no_error_is_final).await.ok()
+                    self.register(client, &mut claims, no_error_is_final)
+                        .await
+                        .ok()
                 }
             };
         }
@@ -197,11 +255,11 @@ impl Announcement {
 
     /// Waits until the announcement may be lost. Returns its lease if that turns out to have
     /// survived.
-    async fn wait_until_lost(&self, client: &Client, lease: Lease) -> Option<Lease> {
+    async fn wait_until_lost(&self, client: &Client, lease: Lease, value: &Bytes) -> Option<Lease> {
         let key = self.key();
         let loss = tokio::select! {
             loss = lease.lost() => loss,
-            () = self.wait_until_deleted_or_changed(client) => {
+            () = self.wait_until_deleted_or_changed(client, value) => {
                 tracing::warn!(key, "the announcement was deleted or changed; writing it again");
                 return None;
             }
@@ -261,10 +319,10 @@ impl Announcement {
     }
 
     /// Resolves when the store no longer contains this announcement. Retries after errors.
-    async fn wait_until_deleted_or_changed(&self, client: &Client) {
+    async fn wait_until_deleted_or_changed(&self, client: &Client, value: &Bytes) {
         let mut has_warned = false;
         loop {
-            match self.verify_and_watch(client).await {
+            match self.verify_and_watch(client, value).await {
                 Ok(KeyCheck::DeletedOrChanged) => return,
                 Err(error) if error.is_refusal() => {
                     if !has_warned {
@@ -278,15 +336,15 @@ impl Announcement {
         }
     }
 
-    /// Reads the key. If it holds this announcement, watches it until it may have changed.
-    async fn verify_and_watch(&self, client: &Client) -> Result<KeyCheck, Error> {
+    /// Reads the key. If it holds this value, watches it until it may have changed.
+    async fn verify_and_watch(&self, client: &Client, value: &Bytes) -> Result<KeyCheck, Error> {
         let request = RangeRequest {
             key: self.key.clone().into(),
             ..RangeRequest::default()
         };
         let response = client.range(request).await?;
         let stored = response.kvs.first();
-        if stored.is_none_or(|kv| kv.value != self.value()) {
+        if stored.is_none_or(|kv| kv.value != value) {
             return Ok(KeyCheck::DeletedOrChanged);
         }
 
@@ -311,14 +369,15 @@ impl Announcement {
     async fn register(
         &self,
         client: &Client,
+        claims: &mut Claims,
         is_final: fn(&Error) -> bool,
-    ) -> Result<Lease, Error> {
+    ) -> Result<Registration, Error> {
         let mut last_was_refusal = None;
         loop {
-            let error = match self.try_register(client).await {
-                Ok(lease) => {
+            let error = match self.try_register(client, claims).await {
+                Ok(registration) => {
                     tracing::info!(key = self.key, address = self.instance.address, "announced");
-                    return Ok(lease);
+                    return Ok(registration);
                 }
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => error,
@@ -338,17 +397,39 @@ impl Announcement {
         }
     }
 
-    /// Safe to retry after an unknown outcome: the put is the same, and an unused lease expires.
-    async fn try_register(&self, client: &Client) -> Result<Lease, Error> {
+    /// Safe to retry after an unknown outcome: the put replaces itself, and an unused lease expires.
+    async fn try_register(
+        &self,
+        client: &Client,
+        claims: &mut Claims,
+    ) -> Result<Registration, Error> {
+        let paths = &self.instance.paths;
+        claims.inherit(client, &self.key, paths).await?;
+        let stored = StoredValue {
+            announcement: self,
+            claimed_at: claims,
+        };
+        let value = Bytes::from(serde_json::to_vec(&stored).unwrap_or_default());
+
         let lease = client.lease(TTL_S).await?;
         let put = PutRequest {
             key: self.key.clone().into(),
-            value: self.value(),
+            value: value.clone(),
             lease: lease.id(),
             ..PutRequest::default()
         };
-        client.put(put).await?;
-        Ok(lease)
+        if let Some(header) = client.put(put).await?.header {
+            claims.record_own(paths, header.revision);
+        }
+        Ok(Registration { lease, value })
+    }
+}
+
+/// Formats a time as balancers read it, rounded up to milliseconds.
+fn format_timeout(timeout: Duration) -> String {
+    match timeout.as_nanos().div_ceil(1_000_000) {
+        ms if ms % 1000 == 0 => format!("{}s", ms / 1000),
+        ms => format!("{ms}ms"),
     }
 }
 
