@@ -6,6 +6,7 @@
 use crate::app::App;
 use crate::capacity::NameLimit;
 use crate::clock::SystemClock;
+use crate::health::SERVICE_NAME;
 use crate::live::Names as NameFeed;
 use crate::registry::{CALL_TIMEOUT, Registry};
 use crate::server::{BindError, DRAIN_TIMEOUT, Server};
@@ -20,8 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The service name under which web apps announce themselves.
-const SERVICE_NAME: &str = "webapp";
 /// The value of `--advertise` that stands for the system's host name and the port.
 const ADVERTISE_AUTO: &str = "auto";
 /// The longest host name, as in DNS.

@@ -20,6 +20,11 @@ use std::sync::Arc;
 /// Tells the balancer that this app serves health checks concurrently with slow requests. If a
 /// check times out, the instance is therefore frozen, not just busy.
 const CONCURRENT_CHECKS_HEADER: (&str, &str) = ("quorate-concurrent", "1");
+/// Tells the balancer that the port is still a web app's after a restart, even if the store cannot
+/// confirm that.
+const SERVICE_HEADER: (&str, &str) = ("quorate-service", SERVICE_NAME);
+/// The service name under which web apps announce themselves.
+pub(crate) const SERVICE_NAME: &str = "webapp";
 
 type TextResponse = ([(HeaderName, &'static str); 1], String);
 
@@ -43,7 +48,7 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>, headers: HeaderMap) -> i
         Err(error) => format!("[-]store {error} (reported on pages)"),
     };
     (
-        [CONCURRENT_CHECKS_HEADER],
+        [CONCURRENT_CHECKS_HEADER, SERVICE_HEADER],
         text_response(format!("[+]pages ok\n{store_status}\nok\n")),
     )
 }

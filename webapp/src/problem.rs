@@ -82,7 +82,9 @@ pub(crate) enum Problem {
     #[error(transparent)]
     BadCursor(#[from] BadCursor),
     /// A browser sent the request for a page of another site.
-    #[error("this request was sent by a page of another site")]
+    #[error(
+        "this request was sent by a page of another site, or a proxy has changed its Host header, which must keep its port"
+    )]
     CrossSite,
     /// There is nothing at this path.
     #[error("there is nothing at this address")]

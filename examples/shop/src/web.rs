@@ -228,7 +228,7 @@ pub(crate) async fn page_middleware(
     let is_cross_site_form =
         !request.method().is_safe() && origin::is_another(request.uri(), request.headers());
     let mut response = if is_cross_site_form {
-        let message = "this form was sent by another site";
+        let message = "this form was sent by another site, or a proxy has changed its Host header";
         web.problem_page(
             &Visitor::default(),
             Problem::new(StatusCode::FORBIDDEN, message),

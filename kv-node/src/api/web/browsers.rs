@@ -179,7 +179,8 @@ impl Browsers {
             .unwrap_or("ORIGIN");
         Admission::Reject(Problem::another_origin(format!(
             "cross-origin request from a browser: \
-                 to allow that page, start the node with --cors {origin}"
+                 to allow that page, start the node with --cors {origin}; \
+                 if it is this node's own page, a proxy has changed the Host header, which must keep its port"
         )))
     }
 
