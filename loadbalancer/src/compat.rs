@@ -149,6 +149,7 @@ impl Flags {
             ports: PortFlags::default(),
             client_restrictions: ClientRestrictions::default(),
             public: PublicFlags::default(),
+            take_over: false,
         }
     }
 }

@@ -129,4 +129,26 @@ pub struct NewerSettings {
     /// Maximum number of requests that one client can have in flight to the web apps. `None`: only
     /// the listener's limit applies.
     pub requests_per_client: Option<usize>,
+    /// Whether ports pass between this balancer and others.
+    pub handover: Handover,
+}
+
+/// When a balancer takes a port from another one. Unless this is disabled, it also offers its own.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Handover {
+    /// Never.
+    #[default]
+    Disabled,
+    /// If the other balancer is stopping.
+    FromDraining,
+    /// Always, which makes the other balancer stop.
+    TakeOver,
+}
+
+impl Settings {
+    /// The time that requests have to finish once another balancer has taken over. No client waits
+    /// for the ports then, so even the slowest request may finish.
+    pub(crate) fn drain_timeout_if_replaced(&self) -> Duration {
+        self.drain_timeout.max(self.limits.response_timeout)
+    }
 }

@@ -69,7 +69,7 @@ pub mod cli {
 /// For the program `quorate`, and for tests. Not part of the public interface.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::config::{NewerSettings, Settings};
+    pub use crate::config::{Handover, NewerSettings, Settings};
     pub use crate::flags::AllFlags;
 
     /// The tables from which the reference is generated.

@@ -5,6 +5,7 @@
 
 mod announce;
 mod audit;
+mod behind_balancer;
 mod chaos;
 // The repository's `.gitattributes` and `.gitignore`.
 mod checkout;

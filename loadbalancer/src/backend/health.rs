@@ -7,7 +7,8 @@
 //!   made, otherwise after `eject_after` failures in a row. After a while the circuit is half open,
 //!   and a single trial request finds out whether the backend has recovered.
 //!
-//! A backend that becomes `Up` again, or answers a request, is no longer ejected.
+//! A backend that becomes `Up` again, or answers a request, is no longer ejected. One whose port is
+//! in doubt ([`crate::check::PortOwnerCheck`]) gets no requests in any state.
 
 use std::time::{Duration, Instant};
 
@@ -99,6 +100,8 @@ pub(crate) struct Health {
     is_healthy: Option<bool>,
     draining: bool,
     is_wrong_cluster: bool,
+    /// The last time at which another program may have taken its port. `None` without a doubt.
+    port_doubted_at: Option<Instant>,
     /// Check results in a row that contradict `is_healthy`.
     contradicting_checks: u32,
     breaker: Breaker,
@@ -117,6 +120,7 @@ impl Health {
             is_healthy: None,
             draining: false,
             is_wrong_cluster: false,
+            port_doubted_at: None,
             contradicting_checks: 0,
             breaker: Breaker::new(BreakerRules {
                 failures_max: thresholds.eject_after,
@@ -222,6 +226,7 @@ impl Health {
     #[must_use]
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.state {
+            _ if self.port_doubted_at.is_some() => false,
             State::Draining | State::WrongCluster => false,
             State::Ejected | State::HalfOpen => {
                 !is_service || self.last_failure == Some(FailureKind::Request)
@@ -245,6 +250,24 @@ impl Health {
         self.update_state(now)
     }
 
+    #[must_use]
+    pub(crate) fn port_doubted_at(&self) -> Option<Instant> {
+        self.port_doubted_at
+    }
+
+    /// Puts its port in doubt as of `time`. Returns whether this changed the state.
+    pub(crate) fn doubt_port(&mut self, time: Instant, now: Instant) -> bool {
+        self.port_doubted_at = self.port_doubted_at.max(Some(time));
+        self.update_state(now)
+    }
+
+    /// Ends the doubts up to `time`. Returns whether this changed the state.
+    pub(crate) fn confirm_port(&mut self, time: Instant, now: Instant) -> bool {
+        self.port_doubted_at
+            .take_if(|doubted_at| *doubted_at <= time);
+        self.update_state(now)
+    }
+
     /// Recomputes the state. Returns whether it has changed.
     fn update_state(&mut self, now: Instant) -> bool {
         let state = match self.is_healthy {
@@ -253,6 +276,7 @@ impl Health {
             Some(false) => State::Down,
             None => State::Unchecked,
             Some(true) => match self.breaker.circuit(now) {
+                Circuit::Closed if self.port_doubted_at.is_some() => State::Down,
                 Circuit::Closed => State::Up,
                 Circuit::Open => State::Ejected,
                 Circuit::HalfOpen => State::HalfOpen,

@@ -81,6 +81,16 @@ pub(crate) struct LastCheck {
     /// The random ID that a node's leader has drawn for its Raft term, see
     /// [`crate::cluster::terms`].
     pub term_id: Option<u64>,
+    /// Whether the connection was refused, so that nothing listens on the port.
+    pub was_refused: bool,
+    /// The service that the response names as its own.
+    pub service: Option<String>,
+}
+
+impl LastCheck {
+    pub(crate) fn started_at(&self) -> Instant {
+        self.finished_at - self.latency
+    }
 }
 
 /// The evidence that a backend is broken. If no backend is usable, the least suspect ones get the
@@ -132,6 +142,8 @@ pub(crate) struct Backend {
     has_recent_failure: AtomicBool,
     /// Whether its last check timed out.
     is_unresponsive: AtomicBool,
+    /// Whether a [`crate::check::PortOwnerCheck`] runs for it, which can end a doubt.
+    port_can_be_doubted: AtomicBool,
     /// What the last successful check declared, see [`Backend::answers_checks_while_busy`].
     answers_checks_while_busy: AtomicBool,
     /// Notified at each check that times out while it is down.
@@ -178,6 +190,7 @@ impl Backend {
             usable_at_ms: AtomicU64::new(NEVER),
             has_recent_failure: AtomicBool::new(false),
             is_unresponsive: AtomicBool::new(false),
+            port_can_be_doubted: AtomicBool::new(false),
             answers_checks_while_busy: AtomicBool::new(false),
             frozen_notify: Arc::default(),
             frozen_beyond_grace_notify: Arc::default(),
@@ -363,6 +376,30 @@ impl Backend {
         self.update_health(|health, now| health.set_wrong_cluster(is_wrong_cluster, now))
     }
 
+    pub(crate) fn set_port_can_be_doubted(&self, can_be_doubted: bool) {
+        self.port_can_be_doubted.store(can_be_doubted, Relaxed);
+    }
+
+    /// Records that another program may have had its port since `time`.
+    pub(crate) fn doubt_port(&self, time: Instant) {
+        if self.port_can_be_doubted.load(Relaxed) {
+            self.update_health(|health, now| health.doubt_port(time, now));
+        }
+    }
+
+    /// Records that its port was still its own at `time`.
+    pub(crate) fn confirm_port(&self, time: Instant) {
+        if self.update_health(|health, now| health.confirm_port(time, now)) {
+            tracing::info!(backend = %self.addr, "the port still belongs to its service");
+        }
+    }
+
+    /// When its port was last doubted. `None` if it is not in doubt.
+    #[must_use]
+    pub(crate) fn port_doubted_at(&self) -> Option<Instant> {
+        self.health.lock().port_doubted_at()
+    }
+
     /// The last health check.
     #[must_use]
     pub(crate) fn last_check(&self) -> Option<LastCheck> {
@@ -370,7 +407,12 @@ impl Backend {
     }
 
     /// Records a health check. Returns whether it changed the state.
-    pub(crate) fn record_check(&self, check: LastCheck) -> bool {
+    pub(crate) fn record_check(&self, mut check: LastCheck) -> bool {
+        if check.passed && self.port_doubted_at().is_some() {
+            check.summary +=
+                ", but the port was closed and its announcement has not been renewed since";
+        }
+
         self.counters.checks.fetch_add(1, Relaxed);
         if check.passed {
             self.answers_checks_while_busy
@@ -434,6 +476,7 @@ impl Backend {
 
         let (state, _since) = health.state(now);
         let usable_at_ms = match state {
+            _ if health.port_doubted_at().is_some() => NEVER,
             State::Up => USABLE_NOW,
             State::Ejected | State::HalfOpen => health.next_admission_at().map_or(NEVER, |until| {
                 let ms = until
@@ -493,6 +536,8 @@ mod tests {
             has_response: false,
             answers_checks_while_busy: false,
             term_id: None,
+            was_refused: false,
+            service: None,
         }
     }
 

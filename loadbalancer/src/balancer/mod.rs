@@ -1,26 +1,31 @@
 //! Starts and stops the balancer: its listeners and the discovery for each pool.
 
+mod error;
 mod exposure;
+mod handover;
+mod sockets;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http::Request;
 use hyper::body::Incoming;
-use kv_client::LoginError;
-use kv_serve::internals::FileBudget;
+use kv_serve::internals::{FileBudget, shutdown_deadline};
 use kv_serve::{Clients, Port, Security, Timing};
-use kv_tls::{ServerTls, TlsError};
+use kv_tls::ServerTls;
 use tokio::net::TcpListener;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::error::StartError;
+use self::handover::{HandoverError, Succession};
+use self::sockets::{BoundListeners, BoundPool, BoundPort};
 use crate::backend::Kind;
-use crate::config::{PoolConfig, Settings};
+use crate::config::Settings;
 use crate::discovery::tasks::{DiscoveryTasks, sample_response_times};
 use crate::pool::Pool;
 use crate::proxy::Proxy;
@@ -38,63 +43,25 @@ const RESERVED_FILES: usize = 32;
 /// The minimum time for calls to the store on shutdown, even if web requests have used up the drain
 /// timeout.
 const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
+/// The time that requests to the stats listener have to finish once it has closed.
+const STATS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a balancer with `--take-over` waits for its backends before it gives up.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How much of a request body a client can send before the balancer has forwarded it.
 const REQUEST_WINDOW_BYTES: u32 = 64 << 10;
 /// The listeners for redirects and stats serve only plain HTTP.
 const NO_TLS: Option<ServerTls> = None;
-
-/// Errors on startup.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// An address could not be bound.
-    #[error(
-        "{flag} {addr}: {}; choose another ADDR:PORT with {flag}",
-        describe_bind_error(source)
-    )]
-    Bind {
-        /// The flag that sets it.
-        flag: &'static str,
-        /// The address.
-        addr: SocketAddr,
-        /// The error returned by the system.
-        source: io::Error,
-    },
-    /// A certificate or a key cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The password for the storage nodes cannot be used.
-    #[error(transparent)]
-    Login(#[from] LoginError),
-    /// The client for the store rejected its configuration.
-    #[error(transparent)]
-    Store(#[from] kv_client::Error),
-    /// The access log cannot be opened.
-    #[error("--access-log {}", file.display())]
-    AccessLog {
-        /// The file.
-        file: PathBuf,
-        /// The error returned by the system.
-        source: io::Error,
-    },
-}
-
-fn describe_bind_error(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => "the port is in use by another process".into(),
-        io::ErrorKind::PermissionDenied => "no permission to use this port".into(),
-        io::ErrorKind::AddrNotAvailable => "this machine has no such address".into(),
-        _ => error.to_string(),
-    }
-}
 
 /// A running balancer.
 #[derive(Debug)]
 pub struct Balancer {
     stats: Arc<Stats>,
     stats_addr: SocketAddr,
-    /// Makes `/readyz` fail.
-    draining: CancellationToken,
+    /// Its `draining` token also makes `/readyz` fail.
+    succession: Succession,
     drain_timeout: Duration,
+    drain_timeout_if_replaced: Duration,
     node_listener: Option<ProxyListener>,
     web_listener: Option<ProxyListener>,
     /// Stops discovery, health checks and the stats listener, after the clients have disconnected.
@@ -102,180 +69,146 @@ pub struct Balancer {
     tasks: TaskTracker,
 }
 
-/// The sockets of a balancer, which are all bound before anything starts.
-struct BoundListeners {
-    pools: Vec<BoundPool>,
-    stats_listener: TcpListener,
-    stats_addr: SocketAddr,
-    redirect: Option<BoundRedirect>,
-    /// The addresses of all these sockets.
-    addrs: Vec<SocketAddr>,
-}
-
-/// The socket for the clients of a pool.
-struct BoundPool {
-    kind: Kind,
-    config: PoolConfig,
-    listener: TcpListener,
-    listen: SocketAddr,
-}
-
-/// The socket that redirects clients to HTTPS.
-struct BoundRedirect {
-    listener: TcpListener,
-    listen: SocketAddr,
-    https_port: u16,
-}
-
-fn bind_listeners(settings: &Settings) -> Result<BoundListeners, StartError> {
-    let mut addrs = Vec::new();
-    let mut pools = Vec::new();
-    for (kind, config) in [(Kind::Node, &settings.nodes), (Kind::Web, &settings.web)] {
-        if let Some(config) = config {
-            let (listener, listen) = bind(config.flag, config.listen)?;
-            addrs.push(listen);
-            pools.push(BoundPool {
-                kind,
-                config: config.clone(),
-                listener,
-                listen,
-            });
-        }
-    }
-
-    let (stats_listener, stats_addr) = bind("--listen-stats", settings.stats)?;
-    addrs.push(stats_addr);
-
-    let mut redirect = None;
-    if let Some(config) = settings.redirect {
-        let (listener, listen) = bind("--redirect-http", config.listen)?;
-        addrs.push(listen);
-        redirect = Some(BoundRedirect {
-            listener,
-            listen,
-            https_port: config.https_port,
-        });
-    }
-
-    Ok(BoundListeners {
-        pools,
-        stats_listener,
-        stats_addr,
-        redirect,
-        addrs,
-    })
+/// A proxy that is finding its backends, and accepts no clients yet.
+struct PreparedProxy {
+    port: Port,
+    proxy: Proxy,
+    pool: Arc<Pool>,
+    responses: Arc<ResponseStats>,
 }
 
 impl Settings {
     /// Binds all listeners and starts the balancer.
     ///
     /// # Errors
-    /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
+    /// [`StartError::Bind`] if a listener cannot be bound or taken over. In that case, nothing is
+    /// left running.
     pub async fn start(self, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
-        let bound = bind_listeners(&self)?;
-
+        let bound = BoundListeners::bind(&self).await?;
+        let addrs: Vec<SocketAddr> = bound.ports().map(|port| port.address).collect();
         let file_budget = FileBudget {
             connections_max: self.listener.connections_max,
             // The limit applies to each listener separately, so every permitted connection needs
             // one file per listener. Each pool adds another file for the connection to a backend.
-            per_connection: bound.addrs.len() + bound.pools.len(),
+            per_connection: addrs.len() + bound.pools.len(),
             reserved: RESERVED_FILES,
         };
-        let open_files_max = kv_serve::raise_open_files();
-        let connections_max = file_budget.connection_limit(open_files_max);
+        let connections_max = file_budget.connection_limit(kv_serve::raise_open_files());
 
-        let draining = CancellationToken::new();
         let stop = CancellationToken::new();
-        let background_tasks = DiscoveryTasks::new(self, bound.addrs, resolver);
-        let new_port = |tls| port_config(&background_tasks.settings, tls, connections_max);
-
-        let mut node_listener = None;
-        let mut web_listener = None;
-        let mut monitored_listeners = Vec::new();
+        let tasks = DiscoveryTasks::new(self, addrs, resolver);
+        let settings = &tasks.settings;
         let id = format!("{:016x}", rand::random::<u64>());
         // Reports the health of the service instances behind the web listener.
         let health = Arc::new(ServiceHealth::new(id.clone()));
-        for bound_pool in bound.pools {
-            let BoundPool { kind, listen, .. } = bound_pool;
-            let port = new_port(bound_pool.config.tls.clone());
-            let (proxy_listener, monitored) =
-                start_pool(bound_pool, port, &background_tasks, &health, &stop);
-            monitored_listeners.push(monitored);
-            match kind {
-                Kind::Node => node_listener = Some(proxy_listener),
-                Kind::Web => web_listener = Some(proxy_listener),
-            }
-            tracing::info!(%listen, kind = kind.as_str(), "listening");
-        }
+        let (proxies, monitored_listeners): (Vec<_>, Vec<_>) = bound
+            .pools
+            .iter()
+            .map(|pool| prepare_proxy(pool, connections_max, &tasks, &health, &stop))
+            .unzip();
 
-        // Redirects stop as soon as the balancer drains, whereas the stats listener stays until the
-        // clients have disconnected.
-        if let Some(redirect) = bound.redirect {
-            let port = Port {
-                stop: draining.clone(),
-                ..new_port(NO_TLS)
-            };
-            spawn_redirect_server(&background_tasks.tracker, port, redirect);
-        }
-
-        let published_ports = published_ports(&background_tasks.settings);
-        let certificates = Certificates::monitor(&background_tasks.settings);
+        let succession = Succession {
+            draining: CancellationToken::new(),
+            replaced: CancellationToken::new(),
+        };
+        let published_ports = published_ports(settings);
         let stats = Arc::new(Stats::new(
             monitored_listeners,
-            draining.clone(),
+            succession.draining.clone(),
             published_ports,
-            certificates,
+            Certificates::monitor(settings),
         ));
-        let port = Port {
-            stop: stop.clone(),
-            drain_timeout: Duration::ZERO,
-            ..new_port(NO_TLS)
-        };
-        spawn_stats_server(
-            &background_tasks.tracker,
-            port,
-            bound.stats_listener,
-            Arc::clone(&stats),
-        );
-        tracing::info!(listen = %bound.stats_addr, "listening for stats");
+        wait_until_ready_to_take_over(&bound, &stats)
+            .await
+            .inspect_err(|_| stop.cancel())?;
 
-        let builder = ReportBuilder::new(id, bound.stats_addr, published_ports);
-        spawn_reporter(&background_tasks, &stats, builder, &draining);
-
-        Ok(Balancer {
+        let builder = ReportBuilder::new(id, bound.stats.address, published_ports);
+        spawn_reporter(&tasks, &stats, builder, &succession.draining);
+        let mut balancer = Balancer {
             stats,
-            stats_addr: bound.stats_addr,
-            draining,
-            drain_timeout: background_tasks.settings.drain_timeout,
-            node_listener,
-            web_listener,
+            stats_addr: bound.stats.address,
+            succession,
+            drain_timeout: settings.drain_timeout,
+            drain_timeout_if_replaced: settings.drain_timeout_if_replaced(),
+            node_listener: None,
+            web_listener: None,
             stop,
-            tasks: background_tasks.tracker,
-        })
+            tasks: tasks.tracker.clone(),
+        };
+        balancer.accept_clients(bound, proxies, || {
+            port_config(settings, NO_TLS, connections_max)
+        });
+        Ok(balancer)
     }
 }
 
-/// Starts the discovery of a pool's backends, and the proxy in front of them.
-fn start_pool(
-    bound: BoundPool,
-    mut port: Port,
-    background_tasks: &DiscoveryTasks,
+/// Waits until this balancer can serve in place of the one whose ports it has, if that one is still
+/// serving. A mistake in the new flags thus does not take the site down.
+async fn wait_until_ready_to_take_over(
+    bound: &BoundListeners,
+    stats: &Stats,
+) -> Result<(), StartError> {
+    let is_served = |port: &&BoundPort| {
+        port.predecessor
+            .as_ref()
+            .is_some_and(|other| !other.is_draining)
+    };
+    let Some(port) = bound.ports().find(is_served) else {
+        return Ok(());
+    };
+
+    tracing::info!("waiting for backends before taking over from the running balancer");
+    let deadline = Instant::now() + TAKE_OVER_TIMEOUT;
+    while let Some(missing) = stats.listeners().iter().find_map(missing_for_take_over) {
+        if Instant::now() >= deadline {
+            let reason = format!("this balancer has {missing} within {TAKE_OVER_TIMEOUT:?}");
+            return Err(StartError::Bind {
+                flag: port.flag,
+                addr: port.address,
+                source: io::Error::other(HandoverError::NotReady(reason)),
+            });
+        }
+        sleep(READINESS_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// What keeps a listener from serving, if anything.
+fn missing_for_take_over(listener: &MonitoredListener) -> Option<&'static str> {
+    if listener.routes.is_loading() {
+        return Some("not been able to read the announcements");
+    }
+    if !listener.routes.has_default_pool() || listener.pool.usable_count() > 0 {
+        return None;
+    }
+    Some(match listener.pool.kind {
+        Kind::Node => "found no healthy storage node",
+        Kind::Web => "found no healthy web app",
+    })
+}
+
+/// Starts the discovery of a pool's backends, and creates the proxy in front of them.
+fn prepare_proxy(
+    bound: &BoundPool,
+    connections_max: usize,
+    tasks: &DiscoveryTasks,
     health: &Arc<ServiceHealth>,
     stop: &CancellationToken,
-) -> (ProxyListener, MonitoredListener) {
-    let BoundPool {
-        kind,
-        config,
-        listener,
-        listen,
-    } = bound;
+) -> (PreparedProxy, MonitoredListener) {
+    let BoundPool { kind, config, .. } = bound;
+    let (kind, listen, settings) = (*kind, bound.port.address, &tasks.settings);
     let is_secure = config.tls.is_some();
+    let mut port = Port {
+        // `ProxyListener::drain` enforces the shorter timeout of a balancer that is not replaced.
+        drain_timeout: settings.drain_timeout_if_replaced(),
+        ..port_config(settings, config.tls.clone(), connections_max)
+    };
     if let (Kind::Web, Some(tls)) = (kind, config.tls.clone()) {
         // Accept plain HTTP as well as TLS, so that the proxy can redirect browsers to HTTPS.
         port.security = Security::Either(tls);
     }
 
-    let requests_per_client = background_tasks.settings.newer.requests_per_client;
+    let requests_per_client = settings.newer.requests_per_client;
     let pool = Pool::for_listener(kind, port.clients.clone())
         .with_requests_per_client(requests_per_client.filter(|_| kind == Kind::Web));
     let pool = Arc::new(pool);
@@ -285,16 +218,19 @@ fn start_pool(
     if kind == Kind::Web {
         health.set_listener(&pool, &routes);
     }
-    let tracker = &background_tasks.tracker;
     if kind == Kind::Node && exposure::is_exposed(listen, config.tls.as_ref()) {
         let warning = exposure::warn_if_open(listen, Arc::clone(&pool));
-        tracker.spawn(stop.clone().run_until_cancelled_owned(warning));
+        tasks
+            .tracker
+            .spawn(stop.clone().run_until_cancelled_owned(warning));
     }
-    background_tasks.start(config, &pool, &routes, stop);
+    tasks.start(config.clone(), &pool, &routes, stop);
 
     let responses = Arc::new(ResponseStats::default());
     let sampling = sample_response_times(Arc::clone(&responses));
-    tracker.spawn(stop.clone().run_until_cancelled_owned(sampling));
+    tasks
+        .tracker
+        .spawn(stop.clone().run_until_cancelled_owned(sampling));
     let monitored = MonitoredListener {
         pool: Arc::clone(&pool),
         listen,
@@ -303,18 +239,25 @@ fn start_pool(
         responses: Arc::clone(&responses),
     };
 
+    let upload_timeout = settings.limits.response_timeout;
     let proxy = Proxy::new(
         kind,
         routes,
-        background_tasks.settings.access_log.clone(),
+        settings.access_log.clone(),
         is_secure,
+        upload_timeout,
     )
-    .with_cache(background_tasks.settings.has_cache)
-    .with_write_limit(background_tasks.settings.newer.writes_per_minute)
+    .with_cache(settings.has_cache)
+    .with_write_limit(settings.newer.writes_per_minute)
     .with_service_health(health)
-    .with_trusted_proxies(background_tasks.settings.trusted_proxies.clone());
-    let listener = ProxyListener::start(port, listener, proxy, pool, responses);
-    (listener, monitored)
+    .with_trusted_proxies(settings.trusted_proxies.clone());
+    let prepared = PreparedProxy {
+        port,
+        proxy,
+        pool,
+        responses,
+    };
+    (prepared, monitored)
 }
 
 /// The ports for the links on the stats page and in the console.
@@ -341,15 +284,13 @@ fn spawn_reporter(
     }
 }
 
-fn spawn_redirect_server(tasks: &TaskTracker, port: Port, redirect: BoundRedirect) {
-    let https_port = redirect.https_port;
-    tasks.spawn(port.serve(redirect.listener, move |_| {
+fn spawn_redirect_server(tasks: &TaskTracker, port: Port, listener: TcpListener, https_port: u16) {
+    tasks.spawn(port.serve(listener, move |_| {
         move |request: Request<Incoming>| {
             let response = redirect_to_https(request.uri(), request.headers(), Some(https_port));
             std::future::ready(response)
         }
     }));
-    tracing::info!(listen = %redirect.listen, https_port, "redirecting to HTTPS");
 }
 
 fn spawn_stats_server(tasks: &TaskTracker, port: Port, listener: TcpListener, stats: Arc<Stats>) {
@@ -362,6 +303,91 @@ fn spawn_stats_server(tasks: &TaskTracker, port: Port, listener: TcpListener, st
 }
 
 impl Balancer {
+    /// Begins to serve on all ports. `plain_port` creates the settings of a port without TLS.
+    fn accept_clients(
+        &mut self,
+        bound: BoundListeners,
+        proxies: Vec<PreparedProxy>,
+        plain_port: impl Fn() -> Port,
+    ) {
+        for (bound_pool, prepared) in bound.pools.into_iter().zip(proxies) {
+            let PreparedProxy {
+                port,
+                proxy,
+                pool,
+                responses,
+            } = prepared;
+            let BoundPool {
+                kind, port: socket, ..
+            } = bound_pool;
+            tracing::info!(listen = %socket.address, kind = kind.as_str(), "listening");
+            let listener = self.own_port(socket, &port);
+            let started = Some(ProxyListener::start(port, listener, proxy, pool, responses));
+            match kind {
+                Kind::Node => self.node_listener = started,
+                Kind::Web => self.web_listener = started,
+            }
+        }
+
+        // Redirects stop as soon as the balancer drains, whereas the stats listener stays until the
+        // clients have disconnected.
+        if let Some((socket, https_port)) = bound.redirect {
+            tracing::info!(listen = %socket.address, https_port, "redirecting to HTTPS");
+            let port = Port {
+                stop: self.succession.draining.child_token(),
+                ..plain_port()
+            };
+            let listener = self.own_port(socket, &port);
+            spawn_redirect_server(&self.tasks, port, listener, https_port);
+        }
+
+        let port = Port {
+            stop: self.stop.child_token(),
+            drain_timeout: STATS_DRAIN_TIMEOUT,
+            ..plain_port()
+        };
+        let listener = self.own_port(bound.stats, &port);
+        spawn_stats_server(&self.tasks, port, listener, Arc::clone(&self.stats));
+        tracing::info!(listen = %self.stats_addr, "listening for stats");
+    }
+
+    /// Relieves the previous owner of a socket, and offers it to the next until `port` stops.
+    fn own_port(&self, socket: BoundPort, port: &Port) -> TcpListener {
+        if let Some(predecessor) = socket.predecessor {
+            tracing::info!(listen = %socket.address, "took over the port of another balancer");
+            self.tasks.spawn(predecessor.release());
+        }
+        if let Some(offer) = socket.offer {
+            self.tasks
+                .spawn(offer.run(port.stop.clone(), self.succession.clone()));
+        }
+        socket.listener
+    }
+
+    /// Serves until `stop` resolves or another balancer takes over, and then shuts down.
+    pub(crate) async fn run_until(self, mut stop: BoxFuture<'_, ()>) {
+        let drain_timeout = self.drain_timeout;
+        let replaced = self.succession.replaced.clone();
+        if replaced.run_until_cancelled(&mut stop).await.is_some() {
+            tracing::info!("draining");
+            // Until it is dropped, this ends the process if the shutdown hangs.
+            let _deadline = shutdown_deadline(drain_timeout);
+            self.shutdown().await;
+            return;
+        }
+
+        tracing::info!("draining, because another balancer has taken over");
+        let _deadline = shutdown_deadline(self.drain_timeout_if_replaced);
+        let stopped = async {
+            stop.await;
+            sleep(drain_timeout).await;
+        };
+        tokio::select! {
+            _all_finished = self.shutdown() => {}
+            () = stopped => {}
+        }
+    }
+
     /// Address of the client listener for this kind of backend.
     #[must_use]
     pub fn listen_addr(&self, kind: Kind) -> Option<SocketAddr> {
@@ -389,13 +415,22 @@ impl Balancer {
     /// an end are closed first.
     pub async fn shutdown(self) -> bool {
         let started = Instant::now();
-        let deadline = started + self.drain_timeout;
-        self.draining.cancel();
+        let is_replaced = self.succession.replaced.is_cancelled();
+        let deadline = if is_replaced {
+            started + self.drain_timeout_if_replaced
+        } else {
+            started + self.drain_timeout
+        };
+        self.succession.draining.cancel();
 
         // Web apps may reach the store through this balancer, so its port stays open until they
         // have responded.
         let mut finished = true;
         if let Some(web_listener) = self.web_listener {
+            // A WebSocket may never end, and would keep the site closed for the whole timeout.
+            if !is_replaced {
+                web_listener.end_idle_tunnels();
+            }
             finished &= web_listener.drain(deadline).await;
         }
         if let Some(node_listener) = self.node_listener {
@@ -426,12 +461,4 @@ fn port_config(settings: &Settings, tls: Option<ServerTls>, connections_max: usi
         stop: CancellationToken::new(),
         drain_timeout: settings.drain_timeout,
     }
-}
-
-/// Returns the socket and its actual address, which differs from `addr` if that has port 0.
-fn bind(flag: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-    let bind_error = |source| StartError::Bind { flag, addr, source };
-    let listener = kv_serve::internals::bind(addr).map_err(bind_error)?;
-    let addr = listener.local_addr().map_err(bind_error)?;
-    Ok((listener, addr))
 }

@@ -6,6 +6,7 @@
 //! A healthy node is also asked for its member id, to recognize a node with two addresses, and for
 //! its cluster id, to detect nodes of other clusters.
 
+mod port_owner;
 mod probe;
 
 use std::collections::HashMap;
@@ -17,6 +18,7 @@ use kv_proto::etcdserverpb::{AuthStatusRequest, auth_client::AuthClient};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+pub(crate) use self::port_owner::PortOwnerCheck;
 use self::probe::Probe;
 use crate::backend::{Backend, Kind, LastCheck};
 use crate::cluster::ClusterSelector;
@@ -59,6 +61,7 @@ struct CheckTarget {
     server_name: Option<String>,
     protocol: &'static str,
     health_path: Option<HealthPath>,
+    timeout: Duration,
 }
 
 /// The checks that are running for one kind of backend.
@@ -85,12 +88,14 @@ impl HealthChecks {
         self: &Arc<Self>,
         dialer: &Dialer,
         health_path: Option<&HealthPath>,
+        timeout: Duration,
     ) -> CheckResults {
         let target = CheckTarget {
             addr: dialer.addr,
             server_name: dialer.server_name().map(str::to_owned),
             protocol: protocol_name(dialer.protocol),
             health_path: health_path.cloned(),
+            timeout,
         };
 
         let mut running = self.running.lock();
@@ -120,7 +125,7 @@ impl HealthChecks {
         loop {
             let check = async {
                 ticks.tick().await;
-                probe.run(self.timing.timeout).await
+                probe.run(target.timeout).await
             };
             tokio::select! {
                 check = check => drop(sender.send_replace(Some(check))),

@@ -4,6 +4,7 @@
 //! that, as etcd does. A web server may have neither, reject the `Host` of the check, or redirect
 //! to a login page, so it is healthy with any status below 500.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -37,6 +38,8 @@ const USER_AGENT: &str = "quorate-health-check";
 /// The response header with which a server declares that slow requests never delay its health
 /// checks.
 const CONCURRENT_HEADER: &str = "quorate-concurrent";
+/// The response header in which a server names its service, see [`super::port_owner`].
+const SERVICE_HEADER: &str = "quorate-service";
 /// The response header in which a node reports the ID of its Raft term, in hexadecimal.
 const TERM_ID_HEADER: &str = "quorate-term-id";
 const READYZ: &str = "/readyz";
@@ -55,6 +58,7 @@ struct ProbeResponse {
     status: StatusCode,
     answers_checks_while_busy: bool,
     term_id: Option<u64>,
+    service: Option<String>,
     /// When its head arrived.
     received_at: Instant,
     /// As much of its body as arrived in time.
@@ -64,6 +68,8 @@ struct ProbeResponse {
 /// Whether a check has passed, with a description for logs and the stats page.
 struct CheckOutcome {
     is_healthy: bool,
+    /// Whether nothing listens on the port.
+    was_refused: bool,
     summary: String,
 }
 
@@ -71,6 +77,7 @@ impl CheckOutcome {
     fn pass(summary: String) -> Self {
         CheckOutcome {
             is_healthy: true,
+            was_refused: false,
             summary,
         }
     }
@@ -78,7 +85,17 @@ impl CheckOutcome {
     fn fail(summary: String) -> Self {
         CheckOutcome {
             is_healthy: false,
+            was_refused: false,
             summary,
+        }
+    }
+
+    /// A failure without a response. `cause` is the error of the connection.
+    fn fail_to_reach(summary: String, cause: Option<&io::Error>) -> Self {
+        CheckOutcome {
+            was_refused: cause
+                .is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionRefused),
+            ..CheckOutcome::fail(summary)
         }
     }
 }
@@ -87,11 +104,11 @@ impl CheckOutcome {
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error("cannot connect: {}", .0.kind())]
-    Connect(std::io::Error),
+    Connect(io::Error),
     #[error("{0}")]
-    Tls(std::io::Error),
+    Tls(io::Error),
     #[error("TLS: {0}")]
-    CertificateRejected(std::io::Error),
+    CertificateRejected(io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
     #[error("{0}")]
@@ -128,6 +145,9 @@ impl Probe {
                 Ok(None) => {
                     CheckOutcome::fail(format!("{}: no response within {timeout:?}", self.path))
                 }
+                Err(ref error @ CheckError::Connect(ref cause)) => {
+                    CheckOutcome::fail_to_reach(error.to_string(), Some(cause))
+                }
                 Err(error) => CheckOutcome::fail(error.to_string()),
             }
         };
@@ -143,6 +163,8 @@ impl Probe {
             answers_checks_while_busy: response
                 .is_some_and(|response| response.answers_checks_while_busy),
             term_id: response.and_then(|response| response.term_id),
+            was_refused: outcome.was_refused,
+            service: response.and_then(|response| response.service.clone()),
         }
     }
 
@@ -207,6 +229,10 @@ impl Probe {
                 .headers()
                 .get(TERM_ID_HEADER)
                 .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok()),
+            service: response
+                .headers()
+                .get(SERVICE_HEADER)
+                .and_then(|name| Some(name.to_str().ok()?.to_owned())),
             received_at: Instant::now(),
             body: Vec::new(),
         };
@@ -309,6 +335,7 @@ async fn check_grpc(dialer: &Dialer, timeout: Duration) -> CheckOutcome {
             let status = response.get_ref().status();
             CheckOutcome {
                 is_healthy: status == ServingStatus::Serving,
+                was_refused: false,
                 summary: format!("gRPC {}", status.as_str_name()),
             }
         }
@@ -321,7 +348,9 @@ fn evaluate_grpc_error(status: &tonic::Status) -> CheckOutcome {
     // the connection.
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
     match (causes.last(), status.code()) {
-        (Some(cause), _) => CheckOutcome::fail(format!("no gRPC response: {cause}")),
+        (Some(cause), _) => {
+            CheckOutcome::fail_to_reach(format!("no gRPC response: {cause}"), cause.downcast_ref())
+        }
         (None, Code::Unimplemented | Code::NotFound) => {
             CheckOutcome::pass("responds, but has no health service".to_owned())
         }

@@ -227,6 +227,8 @@ mod tests {
                 has_response: !word.ends_with('-'),
                 answers_checks_while_busy: false,
                 term_id: word[1..2].parse().ok(),
+                was_refused: false,
+                service: None,
             };
 
             let node = addr(word.as_bytes()[0]);

@@ -1,6 +1,4 @@
 //! Checks an announced instance once, in the same way as the balancer does.
-//!
-//! A `Seed` is the parsed address of an announcement: host, port, and whether it uses TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,14 +17,16 @@ use crate::upstream::seed::Seed;
 
 /// How many addresses of a host name are tried.
 const ADDRESSES_MAX: usize = 4;
+/// The longest wait of [`Probe::check_briefly`].
+const BRIEF_CHECK_MAX: Duration = Duration::from_secs(2);
 
 /// Flags for health checks, named as those of the balancer.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Health checks")]
 pub struct ProbeArgs {
-    /// Timeout of a check
+    /// Timeout of a check, unless the announcement has its own; `announce` also announces it
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
-    check_timeout: Duration,
+    pub(super) check_timeout: Duration,
     /// CA certificates for verifying instances with https:// addresses [default: the system's]
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CACERT")]
     backend_cacert: Option<PathBuf>,
@@ -83,6 +83,17 @@ impl Probe {
         Ok(Probe { timeout, tls })
     }
 
+    /// Like [`Probe::check`], for an address at which no response is expected. A socket that
+    /// systemd has opened for the server accepts the connection, and then stays silent.
+    pub(super) async fn check_briefly(
+        &self,
+        endpoint: &Seed,
+        instance: &ParsedAnnouncement,
+    ) -> Result<String, String> {
+        let check = tokio::time::timeout(BRIEF_CHECK_MAX, self.check(endpoint, instance)).await;
+        check.map_err(|elapsed| elapsed.to_string())?
+    }
+
     /// Checks the instance at `endpoint`. Returns a summary of the result, as `Ok` if the instance
     /// is healthy and as `Err` otherwise.
     ///
@@ -116,7 +127,7 @@ impl Probe {
                     Box::pin(check::run_once(
                         &dialer,
                         instance.health.as_ref(),
-                        self.timeout,
+                        instance.check_timeout.unwrap_or(self.timeout),
                     ))
                     .await
                 }

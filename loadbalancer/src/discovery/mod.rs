@@ -13,6 +13,7 @@
 //!
 //! A `Seed` is a host and port to resolve, such as a value of `--seed`.
 
+mod entry;
 mod names;
 pub(crate) mod tasks;
 
@@ -21,23 +22,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use kv_proto::etcdserverpb::ResponseHeader;
 use kv_tls::ClientTls;
 use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::entry::{Announcement, BackendEntry, Candidate, CheckContext, Origin};
 use self::names::NameCache;
 use crate::backend::health::{State, Thresholds};
 use crate::backend::{Backend, Kind};
-use crate::check::{self, HealthChecks};
+use crate::check::HealthChecks;
 use crate::cluster::ClusterSelector;
 use crate::cluster::members::{Member, MemberSource, can_be_member_addr, is_balancer_addr};
 use crate::pool::{BACKENDS_MAX, Pool};
-use crate::services::{
-    Announcements, HealthPath, ParsedAnnouncement, RejectedPart, Rejection, Rejections,
-};
+use crate::services::{AnnouncementSources, Announcements, RejectedPart, Rejection, Rejections};
 use crate::upstream::login::Login;
 use crate::upstream::resolve::Resolve;
 use crate::upstream::seed::Seed;
@@ -48,7 +46,7 @@ use crate::upstream::{Dialer, Limits};
 const UNHEALTHY_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How a pool finds and checks its backends.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct DiscoveryConfig {
     /// Names to resolve.
     pub seeds: Vec<Seed>,
@@ -64,6 +62,8 @@ pub(crate) struct DiscoveryConfig {
     pub limits: Limits,
     /// Announced instances, used in addition to the seeds.
     pub instances: watch::Receiver<Announcements>,
+    /// Where the leases of announcements are read. `None` without a store.
+    pub sources: Option<AnnouncementSources>,
     /// Where announced addresses that cannot be used are reported.
     pub rejections: Arc<Rejections>,
     /// TLS for connections to backends.
@@ -84,72 +84,7 @@ impl DiscoveryConfig {
     }
 }
 
-/// How an address was found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    /// From a seed: used at once.
-    Seed,
-    /// From an announcement: used at once.
-    Announcement,
-    /// From the member list, for the member with this id: used once the node there has reported the
-    /// same id.
-    Member(u64),
-}
-
-impl std::fmt::Display for Origin {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Origin::Seed => f.write_str("seed"),
-            Origin::Announcement => f.write_str("announcement"),
-            Origin::Member(id) => write!(f, "member list, for {id:x}"),
-        }
-    }
-}
-
-/// What is known about an address that should be a backend.
-struct Candidate {
-    origin: Origin,
-    dialer: Dialer,
-    announcement: Option<Announcement>,
-}
-
-/// The key of an announcement, and the instance that it describes.
-#[derive(Clone)]
-struct Announcement {
-    key: Bytes,
-    instance: Arc<ParsedAnnouncement>,
-}
-
-impl Candidate {
-    /// Copies the display name and the key of the announcement to a backend.
-    fn set_name_and_key(&self, backend: &Backend) {
-        let announcement = self.announcement.as_ref();
-        backend.set_name(announcement.and_then(|announcement| announcement.instance.name.clone()));
-        backend.set_announcement_key(announcement.map(|announcement| announcement.key.clone()));
-    }
-
-    fn health_path(&self) -> Option<&HealthPath> {
-        self.announcement.as_ref()?.instance.health.as_ref()
-    }
-}
-
 type Candidates = BTreeMap<SocketAddr, Candidate>;
-
-/// A backend that discovery tracks, with the task that applies its health checks.
-struct BackendEntry {
-    backend: Arc<Backend>,
-    origin: Origin,
-    health_path: Option<HealthPath>,
-    check_task: AbortHandle,
-    /// Since when no seed, announcement or member has led to its address. `None` while one does.
-    unlisted_since: Option<Instant>,
-}
-
-impl Drop for BackendEntry {
-    fn drop(&mut self) {
-        self.check_task.abort();
-    }
-}
 
 /// Keeps the backends of one pool up to date.
 pub(crate) struct Discovery {
@@ -247,6 +182,18 @@ impl Discovery {
     /// Resolves the names and fetches the member list once.
     async fn refresh(&mut self) {
         let announced = self.config.instances.borrow().clone();
+        // A timeout in the reservation overrides those of the instances. It sorts first, because
+        // its key is a prefix of theirs.
+        self.pool.set_timeouts(
+            announced.values().find_map(|found| found.response_timeout),
+            announced.values().find_map(|found| found.idle_timeout),
+        );
+        let reservation = announced
+            .values()
+            .next()
+            .filter(|first| first.is_reservation());
+        let reserved_check_timeout = reservation.and_then(|reservation| reservation.check_timeout);
+
         let announced_hosts: BTreeSet<Seed> = announced
             .values()
             .filter_map(|instance| instance.seed.clone())
@@ -280,7 +227,7 @@ impl Discovery {
 
         let member_urls = self.members.iter().flat_map(|member| &member.urls);
         self.names.retain(&member_urls.chain(&all_hosts).collect());
-        self.reconcile(candidates);
+        self.reconcile(candidates, reserved_check_timeout);
     }
 
     fn add_seeds(&mut self, candidates: &mut Candidates) {
@@ -459,7 +406,7 @@ impl Discovery {
     }
 
     /// Adds and removes entries to match the candidates.
-    fn reconcile(&mut self, candidates: Candidates) {
+    fn reconcile(&mut self, candidates: Candidates, reserved_check_timeout: Option<Duration>) {
         let now = Instant::now();
 
         // An address whose protocol, TLS setting or server name has changed becomes a new backend.
@@ -496,13 +443,31 @@ impl Discovery {
             entry.backend.in_flight() > 0 && now.duration_since(unlisted_since) < drain_timeout
         });
 
-        // Add or update the listed backends, up to the limit.
+        self.add_or_update_entries(candidates, reserved_check_timeout);
+    }
+
+    /// Adds or updates the listed backends, up to the limit.
+    fn add_or_update_entries(
+        &mut self,
+        candidates: Candidates,
+        reserved_timeout: Option<Duration>,
+    ) {
+        let context = CheckContext {
+            checks: &self.config.checks,
+            reserved_timeout,
+            sources: self.config.sources.as_ref(),
+            cluster: &self.cluster,
+            login: &self.config.login,
+            backend_changed: &self.backend_changed,
+        };
+
         let mut ignored = 0;
         for (addr, candidate) in candidates {
-            if self.entries.contains_key(&addr) {
-                self.update_backend(candidate);
+            if let Some(entry) = self.entries.get_mut(&addr) {
+                entry.update(&candidate, &context);
             } else if self.entries.len() < BACKENDS_MAX {
-                self.add_backend(candidate);
+                let entry = BackendEntry::new(self.new_backend(&candidate), &candidate, &context);
+                self.entries.insert(addr, entry);
             } else if let Some(announcement) = &candidate.announcement {
                 let reason = format!(
                     "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
@@ -549,64 +514,16 @@ impl Discovery {
         }
     }
 
-    fn add_backend(&mut self, candidate: Candidate) {
+    fn new_backend(&self, candidate: &Candidate) -> Arc<Backend> {
         let addr = candidate.dialer.addr;
         tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %candidate.origin, "backend found");
 
-        let backend = Backend::new(
+        Backend::new(
             candidate.dialer.clone(),
             self.pool.kind,
             self.config.thresholds,
             &self.config.limits,
-        );
-        let check_task = self.spawn_check(&backend, &candidate);
-        candidate.set_name_and_key(&backend);
-
-        let entry = BackendEntry {
-            backend,
-            origin: candidate.origin,
-            health_path: candidate.health_path().cloned(),
-            check_task,
-            unlisted_since: None,
-        };
-        self.entries.insert(addr, entry);
-    }
-
-    /// Applies a new name or health path. The backend keeps its state, so that it keeps serving
-    /// meanwhile.
-    fn update_backend(&mut self, candidate: Candidate) {
-        let Some(mut entry) = self.entries.remove(&candidate.dialer.addr) else {
-            return;
-        };
-
-        if entry.health_path.as_ref() != candidate.health_path() {
-            let check = self.spawn_check(&entry.backend, &candidate);
-            std::mem::replace(&mut entry.check_task, check).abort();
-            entry.health_path = candidate.health_path().cloned();
-        }
-        // Nodes get their names from the member list instead.
-        if self.pool.kind == Kind::Web {
-            candidate.set_name_and_key(&entry.backend);
-        }
-
-        self.entries.insert(candidate.dialer.addr, entry);
-    }
-
-    /// Starts to check a backend.
-    fn spawn_check(&self, backend: &Arc<Backend>, candidate: &Candidate) -> AbortHandle {
-        let is_seed = candidate.origin == Origin::Seed;
-        let task = check::apply_results(
-            Arc::clone(backend),
-            self.config
-                .checks
-                .subscribe(&backend.dial, candidate.health_path()),
-            is_seed,
-            Arc::clone(&self.cluster),
-            self.config.checks.timing,
-            Arc::clone(&self.config.login),
-            Arc::clone(&self.backend_changed),
-        );
-        kv_process::spawn(task).abort_handle()
+        )
     }
 
     /// Gives nodes their names from the member list.

@@ -152,6 +152,11 @@ impl DiscoveryTasks {
         context: &ListenerContext,
         stop: &CancellationToken,
     ) {
+        let store = self
+            .settings
+            .store
+            .clone()
+            .filter(|_| pool.kind == Kind::Web);
         let config = DiscoveryConfig {
             seeds,
             interval: self.settings.discovery_interval,
@@ -161,6 +166,7 @@ impl DiscoveryTasks {
             thresholds: self.settings.thresholds,
             limits: self.settings.limits,
             instances,
+            sources: store.map(|store| self.announcement_sources(store)),
             tls: self.settings.backend_tls.clone(),
             login: Arc::clone(&self.settings.login),
             listen_addrs: self.listen_addrs.clone(),

@@ -19,7 +19,7 @@ use crate::telemetry::access_log::AccessLog;
 use crate::backend::health::Thresholds;
 use crate::balancer::StartError;
 use crate::check::CheckTiming;
-use crate::config::{ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
+use crate::config::{Handover, ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
 use crate::flags::args::{Args, Options};
 use crate::flags::public::{ExplicitAddresses, PublicFlags};
 use crate::flags::tls::ClientRestrictions;
@@ -43,6 +43,10 @@ pub struct AllFlags {
     pub(crate) options: Options,
     #[command(flatten)]
     pub(crate) ports: PortFlags,
+    /// Replace the balancer that runs on the same addresses, without closing its ports. It stops
+    /// once this one is ready, and finishes its requests. Requires Linux and the same user.
+    #[arg(long, env = "QUORATE_TAKE_OVER")]
+    pub(crate) take_over: bool,
     #[command(flatten)]
     pub(crate) client_restrictions: ClientRestrictions,
     #[command(flatten)]
@@ -64,23 +68,23 @@ pub(crate) struct PortFlags {
 }
 
 impl AllFlags {
-    /// Runs a balancer until `shutdown` resolves, then drains it.
+    /// Runs a balancer until `shutdown` resolves or another one takes over, then drains it.
     ///
     /// # Errors
     /// If a file, a password or a listening address cannot be used; the error names the flag.
     pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
-            let drain_timeout = self.args.drain_timeout;
-            let balancer = self
-                .into_settings()?
-                .start(Arc::new(SystemResolver))
-                .await?;
-            shutdown.await;
+            // Only a balancer that runs here can exit when it is replaced.
+            let handover = if self.take_over {
+                Handover::TakeOver
+            } else {
+                Handover::FromDraining
+            };
+            let mut settings = self.into_settings()?;
+            settings.newer.handover = handover;
 
-            tracing::info!("draining");
-            // Until it is dropped, this ends the process if the shutdown hangs.
-            let _deadline = kv_serve::internals::shutdown_deadline(drain_timeout);
-            balancer.shutdown().await;
+            let balancer = settings.start(Arc::new(SystemResolver)).await?;
+            balancer.run_until(shutdown).await;
             Ok(())
         })
     }
@@ -92,6 +96,7 @@ impl AllFlags {
             mut args,
             options,
             ports,
+            take_over: _,
             client_restrictions,
             public,
         } = self;
@@ -182,6 +187,7 @@ impl AllFlags {
                 stats_page_port: ports.stats_page_port,
                 writes_per_minute: public.writes_per_minute(),
                 requests_per_client: public.requests_per_client(),
+                handover: Handover::Disabled,
             },
         })
     }

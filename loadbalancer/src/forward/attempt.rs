@@ -14,10 +14,9 @@ use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
 use kv_proto::internals::hold::time_left;
 use kv_proto::internals::retry::{is_open_ended, method_of_path, retry_rule};
-use tokio_util::sync::CancellationToken;
 
 use super::hold::CallHold;
-use super::streams;
+use super::streams::{self, StreamShutdown};
 use crate::backend::{Backend, Kind};
 use crate::pool::Pool;
 use crate::pool::retry_budget::RetryBudget;
@@ -27,8 +26,13 @@ use crate::request::replay::{ReplayBody, ReplayBuffer, UploadProgress};
 use crate::request::resend;
 use crate::response::body::BodySource;
 use crate::response::error::ErrorFormat;
+use crate::upstream::connection_login::LoginOwner;
 use crate::upstream::protocol::Protocol;
-use crate::upstream::{ReusePolicy, UpstreamError, open_tunnel};
+use crate::upstream::{GrpcBody, ReusePolicy, TunnelEnd, UpstreamError, open_tunnel};
+
+/// Maximum number of times that a request may be executed, because the request itself may be what
+/// crashes a backend's worker.
+const EXECUTIONS_MAX: usize = 2;
 
 /// A request from a client, with the properties that decide how it is sent and retried.
 pub(crate) struct ClientRequest<'a> {
@@ -36,8 +40,9 @@ pub(crate) struct ClientRequest<'a> {
     pub client: &'a ClientInfo,
     /// Keeps the request body for another attempt.
     pub replay_buffer: &'a ReplayBuffer,
-    /// Cancelled when the balancer stops waiting for requests that may never finish.
-    pub stream_shutdown: &'a CancellationToken,
+    pub shutdown: &'a StreamShutdown,
+    /// Set if the client may have logged in on a connection to a backend.
+    pub login_owner: Option<LoginOwner>,
     pub is_grpc: bool,
     pub is_websocket: bool,
     pub is_read_only: bool,
@@ -45,9 +50,8 @@ pub(crate) struct ClientRequest<'a> {
     pub is_idempotent: bool,
     /// Whether the request is a call to a node that can last indefinitely.
     pub is_open_ended: bool,
-    /// Whether the last backend may have executed the request on a connection that broke, before it
-    /// was sent to that backend again on a new one.
-    pub may_have_executed_before_reconnect: bool,
+    /// How many failed attempts may have executed the request.
+    pub executions: usize,
     /// Set for a call that waits while no node can serve it.
     pub hold: Option<CallHold>,
     /// The service's own timeout for the head of the response. If `None`, the balancer's applies.
@@ -62,7 +66,7 @@ impl<'a> ClientRequest<'a> {
         client: &'a ClientInfo,
         replay_buffer: &'a ReplayBuffer,
         format: ErrorFormat,
-        stream_shutdown: &'a CancellationToken,
+        shutdown: &'a StreamShutdown,
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
         let rpc = if is_for_node {
@@ -86,7 +90,8 @@ impl<'a> ClientRequest<'a> {
             parts: Cow::Borrowed(parts),
             client,
             replay_buffer,
-            stream_shutdown,
+            shutdown,
+            login_owner: client.login_owner(parts),
             is_grpc: format == ErrorFormat::Grpc,
             // A handshake has no body, so its upload is complete from the start.
             is_websocket: headers::is_websocket_handshake(parts)
@@ -96,14 +101,21 @@ impl<'a> ClientRequest<'a> {
             // Unlike `is_open_ended`, this also covers the `Watch` of gRPC's health service.
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
             hold: rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers)),
-            may_have_executed_before_reconnect: false,
+            executions: 0,
             response_timeout: pool.response_timeout(),
             retry_budget: &pool.retry_budget,
         }
     }
 
-    /// Tells the next backend that a write may have been executed already.
-    pub(super) fn mark_as_resent(&mut self) {
+    /// Whether the request may be sent again even if the current attempt has executed it.
+    pub(super) fn may_execute_again(&self) -> bool {
+        self.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
+    }
+
+    /// Counts an attempt with an unknown outcome. If the request is a write, the next backend is
+    /// told that it may have been executed already.
+    pub(super) fn record_possible_execution(&mut self) {
+        self.executions += 1;
         if !self.is_read_only
             && let Some(uri) = resend::add_marker(&self.parts.uri)
         {
@@ -119,7 +131,7 @@ impl<'a> ClientRequest<'a> {
     /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is
     /// frozen.
     pub(super) fn stream_interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
-        let stopping = self.stream_shutdown.clone().cancelled_owned();
+        let stopping = self.shutdown.streams.clone().cancelled_owned();
         // A node with a stalled disk misses its health checks, but can keep a watch open if that
         // does not require a leader. Such a call is therefore interrupted only after a grace
         // period.
@@ -144,10 +156,14 @@ impl<'a> ClientRequest<'a> {
     /// Backends may close idle connections at any moment. A request that meets such a connection
     /// gets a new one, if it is safe to repeat it. Reconnecting counts neither as a fault of the
     /// backend nor as a retry.
+    ///
+    /// The backend may also have died, so a request that it may have read is left to another
+    /// backend if `has_other_backend` says that there is one.
     pub(super) async fn send(
         &mut self,
         backend: &Backend,
         mut body: ReplayBody,
+        has_other_backend: impl Fn() -> bool,
     ) -> Result<Response<BodySource>, UpstreamError> {
         // gRPC needs HTTP/2, which nodes speak beside HTTP/1.1. A WebSocket needs HTTP/1.1.
         let is_http1 = match backend.dial.protocol {
@@ -155,15 +171,16 @@ impl<'a> ClientRequest<'a> {
             Protocol::Http2 => self.is_websocket,
             Protocol::Grpc => false,
         };
-        // A write avoids connections that have been idle for long, which the backend may be
-        // closing.
-        let mut reuse = if self.is_read_only {
+        let mut reuse = if self.executions > 0 && (is_http1 || backend.kind == Kind::Web) {
+            // The last execution must not be lost on a connection that the backend is closing.
+            ReusePolicy::Never
+        } else if self.is_read_only {
             ReusePolicy::Any
         } else {
+            // A write avoids connections that have been idle for long.
             ReusePolicy::Recent
         };
 
-        self.may_have_executed_before_reconnect = false;
         loop {
             let result = if is_http1 {
                 self.send_http1(backend, body, reuse).await
@@ -177,7 +194,7 @@ impl<'a> ClientRequest<'a> {
                 // HTTP/2 connection would not help.
                 Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,
                 // An idle connection ended after the request was sent, so it may have been read.
-                Err(UpstreamError::Stale(_)) => self.is_idempotent,
+                Err(UpstreamError::Stale(_)) => self.may_execute_again() && !has_other_backend(),
                 // A gRPC server counts a cancelled call against its connection's limit on streams
                 // until the handler has ended, so it can refuse a stream that HTTP/2 allows. The
                 // budget spares a server that refuses everything a new connection for each call.
@@ -198,8 +215,7 @@ impl<'a> ClientRequest<'a> {
             reuse = ReusePolicy::Never;
 
             if matches!(result, Err(UpstreamError::Stale(_))) {
-                self.may_have_executed_before_reconnect = true;
-                self.mark_as_resent();
+                self.record_possible_execution();
             }
         }
     }
@@ -231,7 +247,13 @@ impl<'a> ClientRequest<'a> {
 
         let (mut response, connection) = backend
             .http1
-            .send(request, self.replay_buffer, reuse, self.response_timeout)
+            .send(
+                request,
+                self.replay_buffer,
+                reuse,
+                self.response_timeout,
+                self.login_owner,
+            )
             .await?;
 
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -254,13 +276,13 @@ impl<'a> ClientRequest<'a> {
         *response.version_mut() = Version::HTTP_11;
 
         if is_upgrade {
-            // A node's sockets carry watches, which can continue on another node.
-            let interruption = match backend.kind {
-                Kind::Node => self.stream_interruption(backend),
-                Kind::Web => Box::pin(std::future::pending()),
+            let end = match backend.kind {
+                // A node's sockets carry watches, which can continue on another node.
+                Kind::Node => TunnelEnd::At(self.stream_interruption(backend)),
+                Kind::Web => TunnelEnd::WhenIdleAfter(self.shutdown.idle_tunnels.clone()),
             };
             // In a box, because every request would otherwise need room for this future.
-            Box::pin(open_tunnel(&mut response, interruption)).await?;
+            Box::pin(open_tunnel(&mut response, end)).await?;
         }
         Ok(response.map(|body| BodySource::Http1(body, Some(connection))))
     }
@@ -317,7 +339,14 @@ impl<'a> ClientRequest<'a> {
                 {
                     Ok(cancelled_response())
                 }
-                result => Ok(result?.map(BodySource::Grpc)),
+                result => {
+                    let mut response = result?.map(GrpcBody::new);
+                    // Until the client has received something, a read can go to another node.
+                    if self.is_read_only && self.may_execute_again() {
+                        response.body_mut().wait_for_first_message().await?;
+                    }
+                    Ok(response.map(BodySource::Grpc))
+                }
             };
         }
 

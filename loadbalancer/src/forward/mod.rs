@@ -14,7 +14,9 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
 
@@ -35,12 +37,10 @@ mod outcome;
 mod streams;
 
 pub(crate) use attempt::ClientRequest;
+pub(crate) use streams::StreamShutdown;
 
 /// Maximum number of backends tried in a row for a request.
 const ATTEMPTS_MAX: usize = 5;
-/// Maximum number of backends that may execute a request, because the request itself may be what
-/// crashes them.
-const EXECUTIONS_MAX: usize = 2;
 
 /// The response to a request that cannot be forwarded to any backend. `None` if it can be.
 pub(crate) fn reject_unsupported(
@@ -74,15 +74,20 @@ pub(crate) async fn deliver(
     request: &mut ClientRequest<'_>,
     last_attempt: &mut Option<LastAttempt>,
 ) -> Result<Response<ProxyBody>, ProxyError> {
+    let mut picker = pool.picker_for_request(&request.parts, request.is_read_only);
+    if let Some(client) = request.login_owner {
+        picker.start_at(|backend| backend.http1.has_login_of(client));
+    }
+
     let mut delivery = Delivery {
         pool,
-        picker: pool.picker_for_request(&request.parts, request.is_read_only),
+        picker,
         share: pool.admit(request.client.ip)?,
         request,
         last_attempt,
         error: ProxyError::NotExecuted,
         retries: 0,
-        executions: 0,
+        was_connection_stale: false,
     };
 
     loop {
@@ -113,8 +118,9 @@ struct Delivery<'a, 'request> {
     /// `Broken`, it must stay so, because the request may have been executed.
     error: ProxyError,
     retries: u32,
-    /// How many backends may have executed the request.
-    executions: usize,
+    /// Whether the last attempt met an idle connection that had been closed. Healthy backends do
+    /// that too, so the next attempt does not count as a retry.
+    was_connection_stale: bool,
 }
 
 impl Delivery<'_, '_> {
@@ -148,7 +154,9 @@ impl Delivery<'_, '_> {
             if let Some(hold) = &mut self.request.hold {
                 hold.record_retry();
             }
-            failed_backend = Some(backend);
+            if !std::mem::take(&mut self.was_connection_stale) {
+                failed_backend = Some(backend);
+            }
         }
         Ok(None)
     }
@@ -187,18 +195,19 @@ impl Delivery<'_, '_> {
 
     async fn try_backend(&mut self, lease: BackendLease, body: ReplayBody) -> AttemptResult {
         let backend = lease.backend();
-        let stream_shutdown = self.request.stream_shutdown;
+        let stream_shutdown = &self.request.shutdown.streams;
         // A request that is safe to repeat can leave a frozen backend for another one. gRPC does
         // not need this, because pings close its connections. Missed health checks prove a freeze
         // only if the backend is concurrent, which means that it answers them during slow requests.
-        let may_abandon = self.may_execute_again()
+        let may_abandon = self.request.may_execute_again()
             && !self.request.is_grpc
             && backend.answers_checks_while_busy();
         let is_open_ended = self.request.is_open_ended;
 
         let result = {
+            let has_other_backend = || self.picker.has_usable_backend();
             // Pinned here, because `select!` would copy this large future twice.
-            let response = pin!(self.request.send(backend, body));
+            let response = pin!(self.request.send(backend, body, has_other_backend));
             tokio::select! {
                 biased;
                 result = response => result,
@@ -206,6 +215,10 @@ impl Delivery<'_, '_> {
                 () = stream_shutdown.cancelled(), if is_open_ended => return Err(ProxyError::Broken),
             }
         };
+        // `send` may have reconnected after an attempt with an unknown outcome.
+        if self.request.executions > 0 {
+            self.error = ProxyError::Broken;
+        }
         let response = match result {
             Ok(response) => response,
             Err(failure) => return self.handle_failure(backend, &failure),
@@ -216,9 +229,11 @@ impl Delivery<'_, '_> {
             return Ok(None);
         }
 
+        let idle_timeout = self.idle_timeout(backend, &response);
         Ok(Some(into_client_response(
             response,
             self.request,
+            idle_timeout,
             lease,
             self.share.take(),
         )))
@@ -234,7 +249,10 @@ impl Delivery<'_, '_> {
             )));
         }
 
-        outcome::record_failure(self.pool, backend, self.request, failure);
+        self.was_connection_stale = matches!(failure, UpstreamError::Stale(_));
+        if !(self.was_connection_stale && self.request.may_execute_again()) {
+            outcome::record_failure(self.pool, backend, self.request, failure);
+        }
         let is_aborted = self.request.replay_buffer.progress() == UploadProgress::Aborted;
         // Over HTTP/1, the body may be malformed while the client still waits for a response. Over
         // HTTP/2, an aborted body means that the stream has been reset.
@@ -254,22 +272,29 @@ impl Delivery<'_, '_> {
             self.error = ProxyError::Full;
         }
 
-        let may_be_executed =
-            !failure.is_not_executed() || self.request.may_have_executed_before_reconnect;
-        if may_be_executed {
-            if !self.may_execute_again() || is_aborted {
+        if !failure.is_not_executed() {
+            if !self.request.may_execute_again() || is_aborted {
                 return Err(ProxyError::Broken);
             }
             self.error = ProxyError::Broken;
-            self.executions += 1;
-            self.request.mark_as_resent();
+            self.request.record_possible_execution();
         }
         Ok(None)
     }
 
-    /// Whether the request may go to another backend even if the current one has executed it.
-    fn may_execute_again(&self) -> bool {
-        self.request.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
+    /// How long the backend may pause in the body of a response. `None` if there is no limit.
+    fn idle_timeout(&self, backend: &Backend, response: &Response<BodySource>) -> Option<Duration> {
+        let headers = response.headers();
+        // A node sends a body of unknown length for watches and for the progress of long work.
+        let is_node_stream = backend.kind == Kind::Node && !headers.contains_key(CONTENT_LENGTH);
+        if self.request.is_grpc || is_node_stream || streams::may_stay_idle(headers) {
+            return None;
+        }
+
+        // A short timeout for the head of a response says nothing about pauses in a download.
+        let response_timeout = self.pool.response_timeout().unwrap_or_default();
+        let default = backend.http2.limits.response_timeout.max(response_timeout);
+        Some(self.pool.idle_timeout().unwrap_or(default))
     }
 
     /// Whether a response is a refusal that the client should not get yet.
@@ -301,7 +326,8 @@ impl Delivery<'_, '_> {
 
         let waited = self
             .request
-            .stream_shutdown
+            .shutdown
+            .streams
             .run_until_cancelled(hold.wait_for_node(self.pool))
             .await;
         hold.record_retry();
@@ -338,6 +364,7 @@ async fn wait_until_replaceable(backend: &Backend, picker: &BackendPicker<'_>) {
 fn into_client_response(
     response: Response<BodySource>,
     request: &ClientRequest<'_>,
+    idle_timeout: Option<Duration>,
     lease: BackendLease,
     share: Option<ShareGuard>,
 ) -> Response<ProxyBody> {
@@ -361,6 +388,10 @@ fn into_client_response(
             share,
             is_json_gateway,
         );
-        ProxyBody::Backend(Box::new(body.with_interruption(interruption)))
+        let body = body
+            .with_interruption(interruption)
+            .with_idle_timeout(idle_timeout)
+            .with_idempotence(request.is_idempotent);
+        ProxyBody::Backend(Box::new(body))
     })
 }

@@ -4,6 +4,8 @@
 //! updates its statistics.
 
 use std::fmt::Display;
+use std::io::ErrorKind;
+use std::time::Instant;
 
 use h2::Reason;
 use http::StatusCode;
@@ -13,8 +15,8 @@ use crate::backend::health::FailureKind;
 use crate::backend::{Backend, Kind};
 use crate::pool::Pool;
 use crate::request::replay::UploadProgress;
-use crate::upstream::UpstreamError;
 use crate::upstream::protocol::Protocol;
+use crate::upstream::{ConnectError, UpstreamError};
 
 /// Records that a backend has responded.
 pub(super) fn record_response(
@@ -58,7 +60,12 @@ pub(super) fn record_failure(
     };
 
     match failure {
-        UpstreamError::Connect(_) => backend.record_failure(FailureKind::Connect, failure),
+        UpstreamError::Connect(error) => {
+            backend.record_failure(FailureKind::Connect, failure);
+            if *error == ConnectError::Io(ErrorKind::ConnectionRefused) {
+                backend.doubt_port(Instant::now());
+            }
+        }
         // A graceful shutdown is not a fault, and neither is an interrupted or oversized request.
         UpstreamError::NotExecuted(_)
         | UpstreamError::Closing(_)

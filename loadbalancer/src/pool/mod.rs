@@ -109,6 +109,8 @@ pub(crate) struct Pool {
     requests_per_client: Option<usize>,
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
+    /// Milliseconds that the service may pause in the body of a response; 0 for the default.
+    idle_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
     round_robin: RoundRobin,
 }
@@ -146,6 +148,7 @@ impl Pool {
             shares: ClientShares::default(),
             requests_per_client: None,
             response_timeout_ms: AtomicU64::new(0),
+            idle_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
             round_robin: RoundRobin::default(),
         }
@@ -154,17 +157,19 @@ impl Pool {
     /// How long the service may take to respond, if it has said so itself.
     #[must_use]
     pub(crate) fn response_timeout(&self) -> Option<Duration> {
-        match self.response_timeout_ms.load(Relaxed) {
-            0 => None,
-            ms => Some(Duration::from_millis(ms)),
-        }
+        load_timeout(&self.response_timeout_ms)
     }
 
-    /// Sets how long the service may take to respond. `None` selects the balancer's default.
-    pub(crate) fn set_response_timeout(&self, timeout: Option<Duration>) {
-        let ms = timeout.map_or(0, |timeout| timeout.as_millis().max(1));
-        self.response_timeout_ms
-            .store(u64::try_from(ms).unwrap_or(u64::MAX), Relaxed);
+    /// How long the service may pause in the body of a response, if it has said so itself.
+    #[must_use]
+    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
+        load_timeout(&self.idle_timeout_ms)
+    }
+
+    /// Sets the service's own timeouts. `None` selects the balancer's default.
+    pub(crate) fn set_timeouts(&self, response: Option<Duration>, idle: Option<Duration>) {
+        store_timeout(&self.response_timeout_ms, response);
+        store_timeout(&self.idle_timeout_ms, idle);
     }
 
     /// Replaces the list of backends.
@@ -293,6 +298,15 @@ impl Pool {
     }
 }
 
+fn load_timeout(timeout_ms: &AtomicU64) -> Option<Duration> {
+    Some(Duration::from_millis(timeout_ms.load(Relaxed))).filter(|timeout| !timeout.is_zero())
+}
+
+fn store_timeout(timeout_ms: &AtomicU64, timeout: Option<Duration>) {
+    let ms = timeout.map_or(0, |timeout| timeout.as_millis().max(1));
+    timeout_ms.store(u64::try_from(ms).unwrap_or(u64::MAX), Relaxed);
+}
+
 /// Chooses backends for one request.
 #[derive(Debug)]
 pub(crate) struct BackendPicker<'a> {
@@ -355,6 +369,14 @@ impl BackendPicker<'_> {
                 Some(lease) => return Ok(lease),
                 None => has_full_backend = true,
             }
+        }
+    }
+
+    /// Makes the first attempt go to a usable backend that satisfies `predicate`, if there is one.
+    pub(crate) fn start_at(&mut self, predicate: impl Fn(&Backend) -> bool) {
+        let mut usable = self.backends.iter().filter(|backend| backend.is_usable());
+        if let Some(position) = usable.position(|backend| predicate(backend)) {
+            self.position = position;
         }
     }
 
@@ -467,6 +489,8 @@ mod tests {
                     has_response: true,
                     answers_checks_while_busy: false,
                     term_id: None,
+                    was_refused: false,
+                    service: None,
                 };
                 backend.record_check(check);
                 backend

@@ -71,6 +71,11 @@ impl ProxyListener {
         }
     }
 
+    /// Ends each WebSocket of a service at its next pause.
+    pub(crate) fn end_idle_tunnels(&self) {
+        self.proxy.end_idle_tunnels();
+    }
+
     /// Closes the port, ends streams, and waits for the other requests. Returns whether they
     /// finished in time.
     pub(crate) async fn drain(mut self, deadline: Instant) -> bool {

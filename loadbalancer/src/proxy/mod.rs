@@ -20,14 +20,13 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
-use tokio_util::sync::CancellationToken;
 
 use self::service_health::ServiceHealth;
 use self::startup::StartupPeriod;
 use self::write_limit::WriteLimit;
 use crate::backend::Kind;
 use crate::cache::{Cache, CacheLookup, CacheSlot, RecordingBody};
-use crate::forward::{self, ClientRequest, deliver};
+use crate::forward::{self, ClientRequest, StreamShutdown, deliver};
 use crate::pool::Pool;
 use crate::request::client_info::{AddressRange, ClientInfo};
 use crate::request::headers;
@@ -68,8 +67,9 @@ pub(crate) struct Proxy {
     service_health: Option<Arc<ServiceHealth>>,
     /// The first seconds after the start, in which requests wait until their backends are known.
     startup: StartupPeriod,
-    /// Cancelled when the balancer stops waiting for requests that may never finish.
-    stream_shutdown: CancellationToken,
+    shutdown: StreamShutdown,
+    /// How long a client may pause in a body that is read ahead.
+    upload_timeout: Duration,
 }
 
 impl Proxy {
@@ -80,6 +80,7 @@ impl Proxy {
         routes: Arc<Routes>,
         access_log: Option<Arc<AccessLog>>,
         requires_https: bool,
+        upload_timeout: Duration,
     ) -> Self {
         let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
         Proxy {
@@ -93,7 +94,8 @@ impl Proxy {
             cdn_loop_id: id.expect("visible characters"),
             service_health: None,
             startup: StartupPeriod::start(),
-            stream_shutdown: CancellationToken::new(),
+            shutdown: StreamShutdown::default(),
+            upload_timeout,
         }
     }
 
@@ -136,7 +138,12 @@ impl Proxy {
 
     /// Ends the requests that may never finish, such as watches.
     pub(crate) fn end_streams(&self) {
-        self.stream_shutdown.cancel();
+        self.shutdown.streams.cancel();
+    }
+
+    /// Ends each WebSocket of a service at its next pause.
+    pub(crate) fn end_idle_tunnels(&self) {
+        self.shutdown.idle_tunnels.cancel();
     }
 
     /// Answers one request. Requests on the web listener get an id and a line in the access log;
@@ -146,12 +153,13 @@ impl Proxy {
         mut request: Request<Incoming>,
         peer: &ClientInfo,
     ) -> Response<LoggedBody<RecordingBody<ProxyBody>>> {
+        peer.record_request(request.headers());
         let forwarded_client = peer.forwarded_client(request.headers(), &self.trusted_proxies);
         if self.kind == Kind::Node {
             // Nodes treat the last address in `X-Forwarded-For` as the client, so the chain of
             // proxies is left out. Their clients do not follow redirects, so only the direct
             // connection decides whether the request counts as secure.
-            let client = forwarded_client.map(|client| ClientInfo::new(client.ip, peer.is_secure));
+            let client = forwarded_client.map(|client| client.without_proxies(peer.is_secure));
             return self
                 .route_request(request, client.as_ref().unwrap_or(peer))
                 .await
@@ -166,11 +174,11 @@ impl Proxy {
             .map(|log| Box::new(PendingLine::new(log, &request, client.ip, trace.id())));
 
         // An announced address can lead back to this balancer, possibly through another one.
-        let is_loop = request
-            .headers()
-            .get_all(CDN_LOOP)
-            .iter()
-            .any(|id| *id == self.cdn_loop_id);
+        let is_loop = request.headers().get_all(CDN_LOOP).iter().any(|line| {
+            // Proxies may join the lines of a list. Its elements can have any bytes.
+            let mut elements = line.as_bytes().split(|byte| *byte == b',');
+            elements.any(|element| element.trim_ascii() == self.cdn_loop_id.as_bytes())
+        });
         request
             .headers_mut()
             .append(CDN_LOOP, self.cdn_loop_id.clone());
@@ -201,7 +209,7 @@ impl Proxy {
             let waiting = self
                 .startup
                 .wait_for_route(&self.routes, target::routed_path(&parts.uri));
-            Box::pin(self.stream_shutdown.run_until_cancelled(waiting)).await;
+            Box::pin(self.shutdown.streams.run_until_cancelled(waiting)).await;
         }
 
         if let Some(response) = self.reject_or_normalize(&mut parts, format, client) {
@@ -323,6 +331,12 @@ impl Proxy {
             return rejection.await.map(RecordingBody::passthrough);
         }
 
+        let is_buffered = has_body && self.kind == Kind::Web && format != ErrorFormat::Grpc;
+        if is_buffered && !body.read_ahead(self.upload_timeout).await {
+            return error_response(ProxyError::BadBody, self.kind, format)
+                .map(RecordingBody::passthrough);
+        }
+
         let lookup = CacheLookup {
             pool_id: pool.id,
             request: parts,
@@ -338,8 +352,7 @@ impl Proxy {
             return response.map(|body| RecordingBody::passthrough(ProxyBody::from_bytes(body)));
         }
 
-        let mut request =
-            ClientRequest::new(pool, parts, client, &body, format, &self.stream_shutdown);
+        let mut request = ClientRequest::new(pool, parts, client, &body, format, &self.shutdown);
         // `deliver` describes its last attempt here, for the access log.
         let mut last_attempt = None;
         let mut response = match deliver(pool, &mut request, &mut last_attempt).await {

@@ -3,11 +3,14 @@
 //! Until the response begins, the parts of the body that were already sent are buffered, up to
 //! [`REPLAY_BYTES_MAX`]. Large ones share their bytes instead of copying them. If an attempt fails
 //! without being executed, the next one starts with the buffered parts and continues with the rest.
+//!
+//! A body that fits can also be read before the first attempt ([`ReplayBuffer::read_ahead`]).
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -24,6 +27,8 @@ pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 /// The most bytes that are buffered for all requests together. Beyond this limit, requests are not
 /// retried.
 const TOTAL_BUFFERED_BYTES_MAX: usize = 128 << 20;
+/// No body is read ahead above this total, so that slow clients leave room for retries.
+const READ_AHEAD_TOTAL_BYTES_MAX: usize = TOTAL_BUFFERED_BYTES_MAX / 2;
 static TOTAL_BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Smaller parts are copied, because sharing one would keep its whole read buffer, of at least this
 /// size, in memory. The first part of a body is always shared.
@@ -146,6 +151,33 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
         self.0.lock().is_http2
     }
 
+    /// When the last part of the body was read.
+    #[must_use]
+    pub(crate) fn last_read_at(&self) -> Option<Instant> {
+        self.0.lock().last_read_at
+    }
+
+    /// Reads the whole body into the buffer, so that a slow client occupies no worker of a backend.
+    /// A body of unknown length is not read, because its client may wait for the response first.
+    ///
+    /// Returns `false` if the client aborts the body, or pauses for longer than `idle_timeout`.
+    pub(crate) async fn read_ahead(&self, idle_timeout: Duration) -> bool
+    where
+        B::Error: Into<BoxError>,
+    {
+        let length = self.0.lock().length;
+        if length.is_none_or(|length| length > REPLAY_BYTES_MAX as u64) {
+            return true;
+        }
+
+        let reading = pin!(poll_fn(|cx| self.0.lock().poll_read_ahead(cx)));
+        let has_ended = self
+            .with_idle_timeout(idle_timeout, reading)
+            .await
+            .is_some();
+        has_ended && self.progress() != UploadProgress::Aborted
+    }
+
     /// Waits for `future`, such as the backend's response. `None` if `limit` passes without its
     /// result and without a new part of the body, so a slow upload does not time out.
     pub(crate) async fn with_idle_timeout<F: Future>(
@@ -160,9 +192,7 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
             }
             // Give up unless a part of the body has arrived in the meantime.
             idle_since = self
-                .0
-                .lock()
-                .last_read_at
+                .last_read_at()
                 .filter(|received| *received > idle_since)?;
         }
     }
@@ -199,7 +229,7 @@ impl<B> Drop for ReplayBody<B> {
 }
 
 impl<B> ReplayState<B> {
-    /// Keeps a frame that the current attempt has just read from the source.
+    /// Keeps a frame that has just been read from the source.
     fn buffer_frame(&mut self, frame: &Frame<Bytes>) {
         match (
             frame.data_ref(),
@@ -221,8 +251,14 @@ impl<B> ReplayState<B> {
 
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.buffered_bytes += bytes;
-        let total_buffered_bytes = TOTAL_BUFFERED_BYTES.fetch_add(bytes, Relaxed) + bytes;
-        if self.buffered_bytes > REPLAY_BYTES_MAX || total_buffered_bytes > TOTAL_BUFFERED_BYTES_MAX
+        TOTAL_BUFFERED_BYTES.fetch_add(bytes, Relaxed);
+    }
+
+    /// Rules out retries and frees the buffer if it has grown too large. The current attempt must
+    /// have read all of it.
+    fn enforce_limits(&mut self) {
+        if self.buffered_bytes > REPLAY_BYTES_MAX
+            || TOTAL_BUFFERED_BYTES.load(Relaxed) > TOTAL_BUFFERED_BYTES_MAX
         {
             self.is_replayable = false;
             self.clear_frames();
@@ -232,6 +268,55 @@ impl<B> ReplayState<B> {
     fn clear_frames(&mut self) {
         self.buffered_frames = Vec::new();
         TOTAL_BUFFERED_BYTES.fetch_sub(std::mem::take(&mut self.buffered_bytes), Relaxed);
+    }
+}
+
+impl<B> ReplayState<B>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<BoxError>,
+{
+    /// Reads the next frame from the client, and records the progress.
+    fn poll_source(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.source).poll_frame(cx)) {
+            Some(Ok(frame)) => {
+                self.last_read_at = Some(Instant::now());
+                if frame.is_trailers() {
+                    self.progress = UploadProgress::Complete;
+                }
+                Some(Ok(frame))
+            }
+            Some(Err(error)) => {
+                self.progress = UploadProgress::Aborted;
+                Some(Err(error.into()))
+            }
+            // hyper reports a reset with the code NO_ERROR like the end of the body.
+            None if self.is_http2 && !self.source.is_end_stream() => {
+                self.progress = UploadProgress::Aborted;
+                Some(Err("the client has reset the stream".into()))
+            }
+            None => {
+                self.progress = UploadProgress::Complete;
+                None
+            }
+        })
+    }
+
+    /// Buffers frames until the body ends or fails, or memory is short.
+    fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.is_replayable
+            && self.progress == UploadProgress::Pending
+            && !self.source.is_end_stream()
+            && TOTAL_BUFFERED_BYTES.load(Relaxed) < READ_AHEAD_TOTAL_BYTES_MAX
+        {
+            if let Some(Ok(frame)) = ready!(self.poll_source(cx)) {
+                self.buffer_frame(&frame);
+            }
+        }
+        Poll::Ready(())
     }
 }
 
@@ -277,34 +362,15 @@ where
         }
 
         // Continue with the rest of the client's body.
-        let polled = Pin::new(&mut state.source).poll_frame(cx);
-        match polled {
-            Poll::Ready(Some(Ok(frame))) => {
-                state.last_read_at = Some(Instant::now());
-                if frame.is_trailers() {
-                    state.progress = UploadProgress::Complete;
-                }
-                if state.is_replayable {
-                    state.buffer_frame(&frame);
-                    this.next_frame = state.buffered_frames.len();
-                }
-                Poll::Ready(Some(Ok(frame)))
-            }
-            Poll::Ready(Some(Err(error))) => {
-                state.progress = UploadProgress::Aborted;
-                Poll::Ready(Some(Err(error.into())))
-            }
-            // hyper reports a reset with the code NO_ERROR like the end of the body.
-            Poll::Ready(None) if state.is_http2 && !state.source.is_end_stream() => {
-                state.progress = UploadProgress::Aborted;
-                Poll::Ready(Some(Err("the client has reset the stream".into())))
-            }
-            Poll::Ready(None) => {
-                state.progress = UploadProgress::Complete;
-                Poll::Ready(None)
-            }
-            Poll::Pending => Poll::Pending,
+        let polled = state.poll_source(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && state.is_replayable
+        {
+            state.buffer_frame(frame);
+            state.enforce_limits();
+            this.next_frame = state.buffered_frames.len();
         }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

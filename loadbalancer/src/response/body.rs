@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -17,7 +18,8 @@ use crate::backend::{Backend, BackendLease, Kind};
 use crate::request::replay::{BoxError, ReplayBuffer, UploadProgress};
 use crate::request::shares::ShareGuard;
 use crate::response::grpc_status::broken_stream_trailers;
-use crate::upstream::{Http1Connection, Http2Body};
+use crate::response::stall::StallTimer;
+use crate::upstream::{GrpcBody, Http1Connection, Http2Body};
 
 type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -85,7 +87,7 @@ pub(crate) enum BodySource {
     Http2(Http2Body, Option<u64>),
     /// The body of a gRPC response. If the connection breaks, the client still gets a status:
     /// unavailable, with an unknown outcome.
-    Grpc(Http2Body),
+    Grpc(GrpcBody),
     /// The service has cancelled the call without a response, as it does at the deadline.
     Cancelled,
 }
@@ -106,6 +108,10 @@ pub(crate) struct BackendBody {
     lines: Option<LineBuffer>,
     /// `None` if the response is not a stream, or has already been interrupted.
     interruption: Option<Interruption>,
+    /// `None` if the response may pause for any time.
+    stall_timer: Option<StallTimer>,
+    /// Whether the client may be told to repeat the request.
+    is_idempotent: bool,
 }
 
 /// Counts a request against the limits on requests in flight, until it is dropped.
@@ -156,7 +162,21 @@ impl BackendBody {
             source_ended: false,
             lines: is_gateway_stream.then(LineBuffer::default),
             interruption: None,
+            stall_timer: None,
+            is_idempotent: false,
         }
+    }
+
+    /// Makes the body end with an error if the backend pauses for longer than `timeout`.
+    pub(crate) fn with_idle_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.stall_timer = timeout.map(StallTimer::new);
+        self
+    }
+
+    /// Sets whether the request can safely be executed twice.
+    pub(crate) fn with_idempotence(mut self, is_idempotent: bool) -> Self {
+        self.is_idempotent = is_idempotent;
+        self
     }
 
     /// Makes the body end with an error once `interruption` resolves. With `None`, it is never
@@ -169,21 +189,51 @@ impl BackendBody {
         self
     }
 
-    /// Polls the source, and checks for the interruption only if no frame is ready. A response that
-    /// has arrived in full is therefore never cut short.
+    /// Polls the source, and checks for a stall or the interruption only if no frame is ready. A
+    /// response that has arrived in full is therefore never cut short.
     fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let polled = self.poll_source(cx);
+        if let Some(timer) = &mut self.stall_timer {
+            if polled.is_ready() {
+                timer.record_progress();
+            } else if timer.poll_expired(cx, &self.request).is_ready() {
+                let timeout = timer.timeout;
+                return Poll::Ready(Some(Err(self.report_stall(timeout))));
+            }
+        }
         let (Poll::Pending, Some(interruption)) = (&polled, &mut self.interruption) else {
             return polled;
         };
 
         ready!(interruption.0.as_mut().poll(cx));
         self.interruption = None;
-        Poll::Ready(Some(match self.source {
+        Poll::Ready(Some(match &self.source {
+            BodySource::Grpc(body) if body.is_within_message() => Err(self.reset_within_message()),
             BodySource::Grpc(_) => Ok(Frame::trailers(broken_stream_trailers())),
             // A backend is frozen if it is down and its health checks time out.
             _ => Err("the backend is frozen, or the balancer is stopping".into()),
         }))
+    }
+
+    fn report_stall(&self, timeout: Duration) -> BoxError {
+        self.count_error();
+        tracing::warn!(
+            backend = %self.backend().addr,
+            "a response was cut off after a pause of {timeout:?}; if such pauses are normal, announce a longer idle_timeout"
+        );
+        "the backend has stalled".into()
+    }
+
+    /// Ends a gRPC response of which the client has a part of a message, so that it would ignore
+    /// trailers. `REFUSED_STREAM` is the only code that clients report as `UNAVAILABLE`, but it also
+    /// lets them repeat the call.
+    fn reset_within_message(&self) -> BoxError {
+        let reason = if self.is_idempotent {
+            Reason::REFUSED_STREAM
+        } else {
+            Reason::INTERNAL_ERROR
+        };
+        h2::Error::from(reason).into()
     }
 
     /// Returns the next frame for the client. With a line buffer, data is held back until its line
@@ -221,19 +271,18 @@ impl BackendBody {
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> FramePoll {
-        match &mut self.source {
-            BodySource::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
-                self.count_error();
-                error.into()
-            }),
-            BodySource::Http2(body, _) | BodySource::Grpc(body) => {
-                let frame = ready!(body.poll_frame(cx));
-                Poll::Ready(
-                    frame.map(|frame| frame.or_else(|error| self.handle_stream_error(&error))),
-                )
+        let frame = match &mut self.source {
+            BodySource::Http1(body, _) => {
+                return Pin::new(body).poll_frame(cx).map_err(|error| {
+                    self.count_error();
+                    error.into()
+                });
             }
-            BodySource::Cancelled => Poll::Ready(Some(Err(cancel_error()))),
-        }
+            BodySource::Http2(body, _) => ready!(body.poll_frame(cx)),
+            BodySource::Grpc(body) => ready!(body.poll_frame(cx)),
+            BodySource::Cancelled => return Poll::Ready(Some(Err(cancel_error()))),
+        };
+        Poll::Ready(frame.map(|frame| frame.or_else(|error| self.handle_stream_error(&error))))
     }
 
     /// Converts the failure of an HTTP/2 stream into the trailers or the error that the client
@@ -247,10 +296,13 @@ impl BackendBody {
         }
 
         match (&self.source, self.backend().kind) {
-            (BodySource::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
-            (BodySource::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => {
+            (BodySource::Grpc(_), Kind::Web) if error.reason() == Some(Reason::CANCEL) => {
                 Err(cancel_error())
             }
+            (BodySource::Grpc(body), _) if body.is_within_message() => {
+                Err(self.reset_within_message())
+            }
+            (BodySource::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
             (BodySource::Grpc(_), _) => {
                 let mut trailers = HeaderMap::new();
                 let text =
@@ -291,7 +343,8 @@ impl BackendBody {
             {
                 true
             }
-            BodySource::Http2(body, _) | BodySource::Grpc(body) => body.is_end_stream(),
+            BodySource::Http2(body, _) => body.is_end_stream(),
+            BodySource::Grpc(body) => body.is_end_stream(),
             BodySource::Cancelled => false,
         };
 

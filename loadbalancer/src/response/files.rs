@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::{self, PathBuf};
 use std::str::FromStr;
 
-use http::header::{CACHE_CONTROL, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
+use http::header::{CACHE_CONTROL, IF_MODIFIED_SINCE, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -86,8 +86,13 @@ impl Files {
             return Ok(redirect_with_trailing_slash(&parts.uri));
         }
 
-        let mut response =
-            response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()));
+        let mut response = if is_cached_by_client(parts, &response) {
+            let mut not_modified = Response::new(ProxyBody::from_bytes(""));
+            *not_modified.status_mut() = StatusCode::NOT_MODIFIED;
+            not_modified
+        } else {
+            response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()))
+        };
         let headers = response.headers_mut();
         headers.insert(
             "x-content-type-options",
@@ -104,6 +109,9 @@ impl Files {
         parts: &Parts,
     ) -> Result<Response<ServeFileSystemResponseBody>, ProxyError> {
         let mut headers = parts.headers.clone();
+        // `is_cached_by_client` replaces this condition.
+        headers.remove(IF_MODIFIED_SINCE);
+
         loop {
             let mut request = Request::new(Empty::<bytes::Bytes>::new());
             *request.method_mut() = parts.method.clone();
@@ -156,6 +164,14 @@ impl Files {
         let path: PathAndQuery = rest.parse().ok()?;
         Some(Uri::from(path))
     }
+}
+
+/// Whether the client has this version of the file. The times must be equal, because a rollback puts
+/// an older file in place of the client's copy.
+fn is_cached_by_client<B>(request: &Parts, response: &Response<B>) -> bool {
+    let cached = request.headers.get(IF_MODIFIED_SINCE);
+    response.status().is_success()
+        && cached.is_some_and(|cached| response.headers().get(LAST_MODIFIED) == Some(cached))
 }
 
 fn is_public_name(name: &OsStr) -> bool {

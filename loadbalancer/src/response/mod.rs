@@ -6,3 +6,4 @@ pub(crate) mod error_page;
 pub(crate) mod files;
 pub(crate) mod grpc_status;
 pub(crate) mod redirect;
+mod stall;

@@ -6,12 +6,13 @@
 //! below it, except those reserved for another service: otherwise any service could claim a longer
 //! path and receive what is sent to a page of the owner, such as passwords.
 //!
-//! Without a reservation, a path stays with its current service as long as that has instances, and
-//! otherwise goes to the service with the oldest claim. Such a path covers nothing below it.
+//! Without a reservation, a path belongs to the service with the oldest claim. Such a path covers
+//! nothing below it, because the first service at `/` would otherwise lock out all others. A new
+//! instance carries on the claim of its service in the field `claimed_at`, so that a rolling deploy
+//! does not hand the path to another service.
 //!
-//! If the oldest claim always won, a rolling restart would hand the path to another service. If
-//! every claim covered the paths below it, the first service at `/` would lock out all others.
-//! Reservations are in the store, so all balancers agree on them, also after a restart.
+//! The owner depends only on the keys in the store, so all balancers agree on it, whenever they
+//! were started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,8 +68,7 @@ impl PathClaims {
     }
 
     /// Decides whose reservation of a path applies. Returns whether that has changed.
-    /// `current_owner` is the service that the path is routed to, or `None` if it has no route yet.
-    pub(super) fn update_reservation(&mut self, path: &Path, current_owner: Option<&str>) -> bool {
+    pub(super) fn update_reservation(&mut self, path: &Path) -> bool {
         // If a service has a reservation, it sorts first, because its key is a prefix of those of
         // the instances.
         let reservations = self
@@ -76,15 +76,8 @@ impl PathClaims {
             .filter_map(|(_, announcements)| announcements.values().next())
             .filter(|announcement| announcement.is_reservation());
 
-        // The current owner's reservation wins, and otherwise the oldest.
-        let winner = reservations.min_by_key(|reservation| {
-            let changes_owner = current_owner != Some(&reservation.service);
-            (
-                changes_owner,
-                reservation.create_revision,
-                &reservation.service,
-            )
-        });
+        let winner = reservations
+            .min_by_key(|reservation| (reservation.create_revision, &reservation.service));
 
         match winner.map(|reservation| reservation.service.clone()) {
             Some(service) => {
@@ -102,17 +95,10 @@ impl PathClaims {
     }
 
     /// The service that should own a path. `None` if no eligible service claims it.
-    pub(super) fn owner(&self, path: &Path, current_owner: Option<&str>) -> Option<&str> {
-        // Returns the name of a service only if that service claims the path.
-        let find_claimant = |service: &str| {
-            let (name, _announcements) = self.by_path.get(path)?.get_key_value(service)?;
-            Some(name.as_str())
-        };
+    pub(super) fn owner(&self, path: &Path) -> Option<&str> {
         if let Some(service) = self.reserving_service(path) {
-            return find_claimant(service);
-        }
-        if let Some(service) = current_owner.and_then(find_claimant) {
-            return Some(service);
+            let (name, _announcements) = self.by_path.get(path)?.get_key_value(service)?;
+            return Some(name);
         }
 
         let (_, oldest_claimant) = self
@@ -120,7 +106,7 @@ impl PathClaims {
             .map(|(service, announcements)| {
                 let revisions = announcements
                     .values()
-                    .map(|instance| instance.create_revision);
+                    .map(|instance| instance.claim_revision(path));
                 (revisions.min(), service)
             })
             .min()?;
@@ -131,14 +117,10 @@ impl PathClaims {
     pub(super) fn rejections(
         &self,
         path: &Path,
-        current_owner: Option<&str>,
     ) -> impl Iterator<Item = (&str, &Announcements, String)> {
         let (relation, owner) = match self.reserving_service(path) {
             Some(owner) => ("is reserved for", owner),
-            None => (
-                "belongs to",
-                self.owner(path, current_owner).unwrap_or_default(),
-            ),
+            None => ("belongs to", self.owner(path).unwrap_or_default()),
         };
 
         let others = self
@@ -170,7 +152,7 @@ impl PathClaims {
     }
 }
 
-/// The claims that a balancer would refuse if it started now: the key of each, and the reason.
+/// The claims that balancers refuse: the key of each, and the reason.
 pub(crate) fn rejected_claims(announced: &Announcements) -> Vec<(Bytes, String)> {
     let mut claims = PathClaims::default();
     for (key, instance) in announced {
@@ -183,15 +165,14 @@ pub(crate) fn rejected_claims(announced: &Announcements) -> Vec<(Bytes, String)>
         });
     }
 
-    let current_owner = None;
     let paths: Vec<Path> = claims.by_path.keys().cloned().collect();
     for path in &paths {
-        claims.update_reservation(path, current_owner);
+        claims.update_reservation(path);
     }
 
     let mut rejected = Vec::new();
     for path in &paths {
-        for (_, announcements, reason) in claims.rejections(path, current_owner) {
+        for (_, announcements, reason) in claims.rejections(path) {
             rejected.extend(
                 announcements
                     .keys()

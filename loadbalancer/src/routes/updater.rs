@@ -2,9 +2,6 @@
 //!
 //! A path that is no longer claimed is kept for [`UNCLAIMED_RETENTION`]. Until then, clients learn
 //! that the service is unavailable, instead of getting a page of a service with a shorter path.
-//!
-//! An instance *claims* the paths in its announcement. A reservation assigns a path, and those
-//! below it, to one service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -126,9 +123,8 @@ impl RouteUpdater {
             .filter(|(_, route)| route.is_expired(now));
         let mut affected: BTreeSet<Path> = expired.map(|(path, _)| path.clone()).collect();
         for path in changed_paths {
-            let current_owner = self.active_routes.get(path).map(|route| &*route.service);
             // A changed reservation also affects the paths below it.
-            if self.claims.update_reservation(path, current_owner) {
+            if self.claims.update_reservation(path) {
                 affected.extend(
                     self.claims
                         .paths_below(path)
@@ -154,8 +150,7 @@ impl RouteUpdater {
 
     /// Updates or removes the route of a path. A claimed path without a route is queued for one.
     fn reconcile_route(&mut self, path: &Path, now: Instant) {
-        let current_owner = self.active_routes.get(path).map(|route| &*route.service);
-        let owner = self.claims.owner(path, current_owner);
+        let owner = self.claims.owner(path);
         let is_claimed = owner.is_some();
 
         if let Some(route) = self.active_routes.get_mut(path) {
@@ -209,8 +204,7 @@ impl RouteUpdater {
 
     /// Adds a route for the owner of a path, if there is one.
     fn add_route(&mut self, path: Path) {
-        let current_owner = None;
-        let Some(service) = self.claims.owner(&path, current_owner) else {
+        let Some(service) = self.claims.owner(&path) else {
             return;
         };
 
@@ -247,9 +241,8 @@ impl RouteUpdater {
             *rejection = Some(rejections.report(RejectedPart::Path, service, path, reason));
         }
 
-        let current_owner = self.active_routes.get(path).map(|route| &*route.service);
         let mut rejected = Vec::new();
-        for (service, _, reason) in self.claims.rejections(path, current_owner) {
+        for (service, _, reason) in self.claims.rejections(path) {
             let reason = format!("the path {reason}");
             rejected.push(rejections.report(RejectedPart::Path, Some(service), path, reason));
         }
@@ -280,12 +273,6 @@ impl ActiveRoute {
     /// Updates the announcements of this service that claim this path.
     fn set_announcements(&self, announcements: Option<&Announcements>) {
         let announcements = announcements.cloned().unwrap_or_default();
-        // A timeout in the reservation overrides those of the instances. It sorts first, because
-        // its key is a prefix of theirs.
-        let timeout = announcements
-            .values()
-            .find_map(|instance| instance.response_timeout);
-        self.pool.set_response_timeout(timeout);
         self.announcements_sender.send_replace(announcements);
     }
 }

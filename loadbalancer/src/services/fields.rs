@@ -1,19 +1,21 @@
 //! The fields of an announcement, which people also write by hand.
 //!
 //! An unknown field is no error, because programs add their own. But it may be a misspelled one, so
-//! it causes a warning. An invalid `name`, `health` or `protocol` also causes only a warning:
-//! programs can have fields of their own with these names, and must stay reachable.
+//! it causes a warning. So does any invalid field but `address`, `path` and `timeout`: programs can
+//! have fields of their own with the same names, and must stay reachable.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use kv_process::plain::is_control;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use crate::request::route_path::Path;
 use crate::upstream::protocol::Protocol;
 
 /// The largest announcement: more than a store accepts by default.
@@ -25,7 +27,7 @@ const REPORTED_CHARS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 128;
 const HEALTH_BYTES_MAX: usize = 1024;
 /// The fields, each with the wrong names for which it is suggested.
-const KNOWN_FIELDS: [(&str, &[&str]); 7] = [
+const KNOWN_FIELDS: [(&str, &[&str]); 10] = [
     (
         "address",
         &["addr", "url", "uri", "endpoint", "ip", "port", "scheme"],
@@ -39,6 +41,9 @@ const KNOWN_FIELDS: [(&str, &[&str]); 7] = [
         &["check", "healthcheck", "healthz", "readiness", "ready"],
     ),
     ("protocol", &["proto", "grpc", "http2"]),
+    ("check_timeout", &["health_timeout"]),
+    ("idle_timeout", &["read_timeout"]),
+    ("claimed_at", &[]),
 ];
 
 /// What an announcement says.
@@ -50,6 +55,9 @@ pub(super) struct AnnouncementFields {
     pub name: Option<String>,
     pub health: Option<HealthPath>,
     pub protocol: Protocol,
+    pub check_timeout: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
+    pub claimed_at: BTreeMap<Path, i64>,
     /// A message for each field that has no effect.
     pub warnings: Vec<String>,
 }
@@ -135,6 +143,24 @@ fn parse_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// A text that is not a positive time with a unit.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a valid timeout: use a time such as 500ms or 2s")]
+pub(crate) struct InvalidTimeout(String);
+
+pub(super) fn parse_timeout(text: &str) -> Result<Duration, InvalidTimeout> {
+    let timeout = kv_process::duration::parse(text).filter(|timeout| !timeout.is_zero());
+    timeout.ok_or_else(|| InvalidTimeout(text.chars().take(REPORTED_CHARS_MAX).collect()))
+}
+
+fn parse_claim_revisions(value: &Value) -> Option<BTreeMap<Path, i64>> {
+    let revisions = value.as_object()?.iter().map(|(path, revision)| {
+        let revision = revision.as_i64().filter(|revision| *revision > 0)?;
+        Some((path.trim().parse().ok()?, revision))
+    });
+    revisions.collect()
+}
+
 /// Why a value is not an announcement.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FieldsError {
@@ -165,6 +191,9 @@ struct OptionalFields {
     host: Option<Value>,
     health: Option<Value>,
     protocol: Option<Value>,
+    check_timeout: Option<Value>,
+    idle_timeout: Option<Value>,
+    claimed_at: Option<Value>,
 }
 
 impl AnnouncementFields {
@@ -221,7 +250,8 @@ impl AnnouncementFields {
     fn read_optional_fields(&mut self, json: &str) {
         self.warnings.extend(unknown_field_warnings(json));
         let optional: OptionalFields = serde_json::from_str(json).unwrap_or_else(|error| {
-            let warning = format!("the fields name, health and protocol have no effect: {error}");
+            let warning =
+                format!("only the fields address, path and timeout have an effect: {error}");
             self.warnings.push(warning);
             OptionalFields::default()
         });
@@ -235,6 +265,20 @@ impl AnnouncementFields {
             .parse_field_or_warn("protocol", optional.protocol, parse_protocol)
             .unwrap_or_default();
         self.health = self.parse_field_or_warn("health", optional.health, str::parse);
+        self.check_timeout =
+            self.parse_field_or_warn("check_timeout", optional.check_timeout, parse_timeout);
+        self.idle_timeout =
+            self.parse_field_or_warn("idle_timeout", optional.idle_timeout, parse_timeout);
+
+        match optional.claimed_at.as_ref().map(parse_claim_revisions) {
+            Some(Some(revisions)) => self.claimed_at = revisions,
+            Some(None) => {
+                let reason = r#"it must give a revision for each path, such as {"/admin": 12}"#;
+                self.warnings
+                    .push(ignored_field_warning("claimed_at", reason));
+            }
+            None => {}
+        }
 
         if self.protocol == Protocol::Grpc && self.health.take().is_some() {
             let reason =
@@ -299,7 +343,7 @@ fn unknown_field_warnings(json: &str) -> Vec<String> {
             }
             None => ignored_field_warning(
                 &name,
-                "the balancer reads address, path, timeout, name, health and protocol",
+                "the balancer reads address, path, timeout, name, health, protocol, check_timeout, idle_timeout and claimed_at",
             ),
         });
     }
@@ -380,6 +424,8 @@ mod tests {
             ("health_path", Some("health")),
             ("helth", Some("health")),
             ("proto", Some("protocol")),
+            ("check-timeout", Some("check_timeout")),
+            ("idleTimeout", Some("idle_timeout")),
             ("version", None),
             ("zone", None),
         ] {
@@ -429,6 +475,9 @@ mod tests {
                 "duplicate field `health`",
             ),
             (r#""protocol": "https""#, "use http, http2 or grpc"),
+            (r#""check_timeout": "30""#, "use a time such as"),
+            (r#""idle_timeout": "0""#, "use a time such as"),
+            (r#""claimed_at": "noon""#, "a revision for each path"),
         ] {
             let parsed =
                 AnnouncementFields::parse(format!(r#"{{"address": "a:1", {fields}}}"#).as_bytes())

@@ -1,12 +1,12 @@
 //! Parses the announcement in a key below `services/`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_proto::mvccpb::KeyValue;
 use kv_tls::address::{Address, AddressError};
 
-use super::fields::{AnnouncementFields, FieldsError, HealthPath};
+use super::fields::{AnnouncementFields, FieldsError, HealthPath, InvalidTimeout, parse_timeout};
 use crate::request::route_path::{InvalidPath, Path};
 use crate::upstream::protocol::Protocol;
 use crate::upstream::seed::Seed;
@@ -18,6 +18,8 @@ const PATHS_MAX: usize = 1 << 14;
 /// Default ports of announced addresses.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
+/// The `create_revision` of an announcement that is retained after its expiry.
+pub(super) const EXPIRED_REVISION: i64 = i64::MAX;
 
 /// An instance of a service, or a reservation of paths for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,10 +32,16 @@ pub(crate) struct ParsedAnnouncement {
     pub paths: Vec<Path>,
     /// How long the service may take to respond. `None` if this key sets no timeout.
     pub response_timeout: Option<Duration>,
+    /// How long the service may pause in the body of a response.
+    pub idle_timeout: Option<Duration>,
+    /// How long a health check may take.
+    pub check_timeout: Option<Duration>,
     /// The revision at which it was announced.
     pub create_revision: i64,
-    /// Whether its key has a lease, which means that a program maintains it.
-    pub has_lease: bool,
+    /// For each path that the service had claimed before, the revision at which it began to.
+    claimed_at: BTreeMap<Path, i64>,
+    /// The ID of its key's lease; 0 if there is none.
+    pub lease: i64,
     /// The display name: the field `name`, or else `host`.
     pub name: Option<String>,
     /// The path of its health check. `None` for the default check of its protocol.
@@ -49,6 +57,28 @@ impl ParsedAnnouncement {
     #[must_use]
     pub(crate) fn is_reservation(&self) -> bool {
         self.seed.is_none()
+    }
+
+    /// Whether its key has a lease, which means that a program maintains it.
+    #[must_use]
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease != 0
+    }
+
+    /// Whether it is retained although its lease has expired.
+    #[must_use]
+    pub(crate) fn has_expired(&self) -> bool {
+        self.create_revision == EXPIRED_REVISION
+    }
+
+    /// The revision since which its service has claimed a path. The instance of an expired
+    /// announcement may be dead, so its claim ranks last.
+    #[must_use]
+    pub(crate) fn claim_revision(&self, path: &Path) -> i64 {
+        let inherited = self.claimed_at.get(path).filter(|_| !self.has_expired());
+        inherited.map_or(self.create_revision, |revision| {
+            self.create_revision.min(*revision)
+        })
     }
 }
 
@@ -71,8 +101,8 @@ pub(crate) enum ParseError {
     Path(#[from] InvalidPath),
     #[error("there are more paths than the limit of {PATHS_MAX}")]
     TooManyPaths,
-    #[error("{0:?} is not a valid timeout: use a time such as 500ms or 2s")]
-    Timeout(String),
+    #[error(transparent)]
+    Timeout(#[from] InvalidTimeout),
 }
 
 /// Whether this is a valid name for a service.
@@ -115,8 +145,11 @@ pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<ParsedAnnouncement, Pa
             .timeout
             .map(|timeout| parse_timeout(&timeout))
             .transpose()?,
+        idle_timeout: fields.idle_timeout,
+        check_timeout: fields.check_timeout,
         create_revision: kv.create_revision,
-        has_lease: kv.lease != 0,
+        claimed_at: fields.claimed_at,
+        lease: kv.lease,
         name: fields.name,
         health: fields.health,
         protocol: fields.protocol,
@@ -134,11 +167,6 @@ fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
         .map(|text| text.parse())
         .collect::<Result<_, _>>()?;
     Ok(paths.into_iter().collect())
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, ParseError> {
-    let timeout = kv_process::duration::parse(text).filter(|timeout| !timeout.is_zero());
-    timeout.ok_or_else(|| ParseError::Timeout(text.to_owned()))
 }
 
 fn parse_address(address: &str) -> Result<Seed, AddressError> {

@@ -14,7 +14,9 @@ use kv_client::prefix_end;
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
-use super::instance::{ParsedAnnouncement, parse_announcement, service_name_from_key};
+use super::instance::{
+    EXPIRED_REVISION, ParsedAnnouncement, parse_announcement, service_name_from_key,
+};
 use super::rejections::{RejectedPart, Rejection, Rejections};
 use crate::upstream::seed::Seed;
 
@@ -108,7 +110,7 @@ impl AnnouncementList {
         let leased = self
             .accepted
             .iter()
-            .filter(|(_, instance)| instance.has_lease);
+            .filter(|(_, instance)| instance.has_lease());
         self.retained = leased.map(|(key, _)| key.clone()).collect();
         self.record_services_at_retention();
 
@@ -149,8 +151,7 @@ impl AnnouncementList {
             return None;
         }
 
-        // The instance may be dead, so its claim to a path ranks last.
-        kv.create_revision = i64::MAX;
+        kv.create_revision = EXPIRED_REVISION;
         let change = self.put(&kv)?;
         self.retained.insert(change.key.clone());
         tracing::warn!(key = ?String::from_utf8_lossy(&kv.key), "retaining an expired announcement until it can be written again");

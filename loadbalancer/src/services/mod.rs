@@ -14,6 +14,7 @@ mod instance;
 mod list;
 mod reader;
 mod rejections;
+mod renewal;
 mod source;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub(crate) use self::list::{AnnouncementChange, AnnouncementList, Announcements}
 use self::list::{KEYS_MAX, ListUpdate, too_many_keys_message};
 use self::reader::AnnouncementReader;
 pub(crate) use self::rejections::{RejectedPart, Rejection, RejectionSummary, Rejections};
+pub(crate) use self::renewal::RenewalWatch;
 pub(crate) use self::source::{AnnouncementSources, StorageNodes};
 
 /// Watches the announcements below `prefix`, and sends their changes. The first batch is sent even

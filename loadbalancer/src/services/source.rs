@@ -29,6 +29,7 @@ pub(crate) struct StorageNodes {
 }
 
 /// Where announcements can be read.
+#[derive(Clone)]
 pub(crate) struct AnnouncementSources {
     /// A client of the store. Clients for single nodes copy its credentials and TLS settings.
     pub store: Client,

@@ -14,11 +14,23 @@ use std::task::{Context, Poll, Waker, ready};
 use kv_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::head_scanner::HeadScanner;
+
+/// What a connection shares with the sender of its requests.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionFlags {
+    pub write_failed: AtomicBool,
+    /// Set by the sender before each request, and cleared at the end of the response's head.
+    pub expects_head: AtomicBool,
+    /// Whether the last head had `Content-Length`.
+    pub had_content_length: AtomicBool,
+}
+
 #[derive(Debug)]
 pub(super) struct EarlyResponseStream {
     pub stream: Stream,
-    /// Shared with the sender of the requests.
-    pub write_failed: Arc<AtomicBool>,
+    pub flags: Arc<ConnectionFlags>,
+    pub scanner: HeadScanner,
     /// The pool counts its connections by the references to this.
     pub _connection_counter: Arc<()>,
 }
@@ -29,13 +41,13 @@ impl EarlyResponseStream {
         &mut self,
         write: impl FnOnce(Pin<&mut Stream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if !self.write_failed.load(Relaxed)
+        if !self.flags.write_failed.load(Relaxed)
             && let Ok(output) = ready!(write(Pin::new(&mut self.stream)))
         {
             return Poll::Ready(Ok(output));
         }
 
-        self.write_failed.store(true, Relaxed);
+        self.flags.write_failed.store(true, Relaxed);
         Poll::Pending
     }
 }
@@ -46,7 +58,19 @@ impl AsyncRead for EarlyResponseStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_read(cx, buf)
+        let this = self.get_mut();
+        let start = buf.filled().len();
+        ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+
+        let flags = &this.flags;
+        if flags.expects_head.load(Relaxed) && this.scanner.scan(&buf.filled()[start..]) {
+            let head = std::mem::take(&mut this.scanner);
+            flags
+                .had_content_length
+                .store(head.has_content_length, Relaxed);
+            flags.expects_head.store(false, Relaxed);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

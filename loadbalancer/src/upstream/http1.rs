@@ -1,12 +1,13 @@
 //! HTTP/1.1 connections to a backend, with hyper's client. Idle ones are reused, starting with the
-//! most recently used.
+//! most recently used. One on which a client has logged in serves only that client
+//! ([`super::connection_login`]).
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
+use http::header::{TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
@@ -16,7 +17,9 @@ use kv_tls::Alpn;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::early_response::EarlyResponseStream;
+use super::connection_login::{LoginOwner, logs_in_connection};
+use super::early_response::{ConnectionFlags, EarlyResponseStream};
+use super::head_scanner::HeadScanner;
 use super::{
     ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits, ReusePolicy, UpstreamError,
 };
@@ -34,7 +37,10 @@ const IDLE_MAX_FOR_WRITES: Duration = Duration::from_millis(500);
 pub(crate) struct Http1Pool {
     dialer: Dialer,
     limits: Limits,
+    /// The idle connections that any client may use.
     idle: Mutex<Vec<PooledConnection>>,
+    /// The idle connections that have an owner.
+    logged_in: Mutex<Vec<PooledConnection>>,
     /// Each connection has a reference to this, so the references besides this one count them.
     connection_counter: Arc<()>,
 }
@@ -43,12 +49,14 @@ pub(crate) struct Http1Pool {
 #[derive(Debug)]
 struct PooledConnection {
     sender: SendRequest<ReplayBody>,
-    write_failed: Arc<AtomicBool>,
+    flags: Arc<ConnectionFlags>,
     /// When the last response began. The backend's idle timer may have run since then, however long
     /// the client took to read.
     last_response_at: Instant,
     /// For how long after that it may be reused.
     reusable_for: Duration,
+    /// The client that has logged in on this connection.
+    owner: Option<LoginOwner>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -73,6 +81,7 @@ impl Http1Pool {
             dialer,
             limits: *limits,
             idle: Mutex::default(),
+            logged_in: Mutex::default(),
             connection_counter: Arc::default(),
         }
     }
@@ -86,10 +95,20 @@ impl Http1Pool {
     /// Closes the idle connections that cannot be used any more. Call it regularly.
     pub(crate) fn close_expired(&self) {
         self.idle.lock().retain(PooledConnection::is_usable);
+        self.logged_in.lock().retain(PooledConnection::is_usable);
+    }
+
+    /// Whether a connection on which this client has logged in is waiting for its next request.
+    pub(crate) fn has_login_of(&self, client: LoginOwner) -> bool {
+        let connections = self.logged_in.lock();
+        connections
+            .iter()
+            .any(|connection| connection.owner == Some(client))
     }
 
     /// Sends a request whose body comes from `replay`, and waits for the head of its response. If
-    /// `timeout` is `None`, the default in `Limits` applies.
+    /// `timeout` is `None`, the default in `Limits` applies. `client` must be given if it may have
+    /// logged in on a connection, with this request or an earlier one.
     ///
     /// # Errors
     /// [`UpstreamError`], which says whether the backend may have executed the request.
@@ -99,16 +118,23 @@ impl Http1Pool {
         replay: &ReplayBuffer,
         reuse: ReusePolicy,
         timeout: Option<Duration>,
+        client: Option<LoginOwner>,
     ) -> Result<(Response<Incoming>, Http1Connection), UpstreamError> {
-        let (mut connection, is_reused) = match self.take_idle(reuse) {
+        let logged_in = client.and_then(|client| self.take_logged_in(client, reuse));
+        let (mut connection, is_reused) = match logged_in.or_else(|| self.take_idle(reuse)) {
             Some(connection) => (connection, true),
             // In a box, because every request would otherwise need room for this future.
             None => (Box::pin(self.connect()).await?, false),
         };
 
+        if client.is_some() && logs_in_connection(request.headers()) {
+            connection.owner = client;
+        }
+
         let has_body = request.body().length() != Some(0);
         let is_upgrade = request.headers().contains_key(UPGRADE);
         let limit = timeout.unwrap_or(self.limits.response_timeout);
+        connection.flags.expects_head.store(true, Relaxed);
         let sent_at = Instant::now();
         // The timeout restarts with each new part of the body, so a slow upload does not time out.
         let result = replay
@@ -117,7 +143,7 @@ impl Http1Pool {
         let response = match result {
             Some(Ok(response)) => response,
             Some(Err(error)) => {
-                let upload_interrupted = has_body && connection.write_failed.load(Relaxed);
+                let upload_interrupted = has_body && connection.flags.write_failed.load(Relaxed);
                 // If a reused connection fails this soon, the backend may have closed it as idle.
                 let may_be_stale = is_reused && sent_at.elapsed() < IDLE_CLOSE_WINDOW;
                 return Err(classify_error(error, may_be_stale, upload_interrupted));
@@ -130,11 +156,23 @@ impl Http1Pool {
             // Some servers stop reading HTTP even if they refuse an upgrade.
             Duration::ZERO
         } else {
-            reusable_duration(response.headers())
+            let had_content_length = connection.flags.had_content_length.load(Relaxed);
+            reusable_duration(response.headers(), had_content_length)
         };
 
         let pool = Arc::clone(self);
         Ok((response, Http1Connection { connection, pool }))
+    }
+
+    /// Even a write gets a connection that has been idle for some time, because a login of several
+    /// steps fails on any other.
+    fn take_logged_in(&self, client: LoginOwner, reuse: ReusePolicy) -> Option<PooledConnection> {
+        let mut connections = self.logged_in.lock();
+        let index = connections
+            .iter()
+            .rposition(|connection| connection.owner == Some(client))?;
+        let connection = connections.remove(index);
+        (connection.is_usable() && reuse != ReusePolicy::Never).then_some(connection)
     }
 
     fn take_idle(&self, reuse: ReusePolicy) -> Option<PooledConnection> {
@@ -152,7 +190,7 @@ impl Http1Pool {
     }
 
     async fn connect(&self) -> Result<PooledConnection, ConnectError> {
-        let write_failed = Arc::default();
+        let flags = Arc::default();
         // A backend may respond and close before it has read the whole request. This wrapper notes
         // the failed write, so that the response can still be read.
         let stream = EarlyResponseStream {
@@ -160,7 +198,8 @@ impl Http1Pool {
                 .dialer
                 .connect(Alpn::Http1, self.limits.connect_timeout)
                 .await?,
-            write_failed: Arc::clone(&write_failed),
+            flags: Arc::clone(&flags),
+            scanner: HeadScanner::default(),
             _connection_counter: Arc::clone(&self.connection_counter),
         };
 
@@ -177,9 +216,10 @@ impl Http1Pool {
 
         Ok(PooledConnection {
             sender,
-            write_failed,
+            flags,
             last_response_at: Instant::now(),
             reusable_for: IDLE_MAX,
+            owner: None,
             _task: AbortOnDropHandle::new(task),
         })
     }
@@ -215,7 +255,10 @@ impl Http1Connection {
     }
 
     fn return_to_pool(self) {
-        let mut idle = self.pool.idle.lock();
+        let mut idle = match self.connection.owner {
+            None => self.pool.idle.lock(),
+            Some(_) => self.pool.logged_in.lock(),
+        };
         if !self.connection.is_usable() || self.pool.limits.http1_idle_max == 0 {
             return;
         }
@@ -255,10 +298,10 @@ fn classify_error(
 }
 
 /// How long a connection may be idle after a response with these headers.
-fn reusable_duration(headers: &HeaderMap) -> Duration {
+fn reusable_duration(headers: &HeaderMap, had_content_length: bool) -> Duration {
     // The response is read as chunked. If the backend meant `Content-Length` instead, the rest of
     // the response would reach the next client (RFC 9112, 6.3).
-    if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
+    if had_content_length && headers.contains_key(TRANSFER_ENCODING) {
         return Duration::ZERO;
     }
 
@@ -291,8 +334,9 @@ mod tests {
             ("timeout=soon, max=1", 4000),
         ] {
             let headers = HeaderMap::from_iter([(KEEP_ALIVE, value.parse().unwrap())]);
+            let had_content_length = true;
             assert_eq!(
-                reusable_duration(&headers).as_millis(),
+                reusable_duration(&headers, had_content_length).as_millis(),
                 milliseconds,
                 "{value}"
             );

@@ -20,6 +20,7 @@ use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 use kv_serve::internals::BatchingStream;
 use kv_tls::{Alpn, internals::notify_on_first_byte};
 use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
@@ -53,7 +54,7 @@ struct PingConfig {
     timeout: Duration,
     /// Timeout of a ping that follows a timed-out health check.
     probe_timeout: Duration,
-    /// The least time between two pings.
+    /// The least time between two pings. Within it, a new connection is opened instead.
     min_gap: Duration,
 }
 
@@ -333,7 +334,8 @@ impl Http2Pool {
 
         let ping = connection.ping_pong().expect("taken once");
         let pings = self.pings;
-        let backend = self.dialer.addr;
+        let dialer = self.dialer.clone();
+        let backend = dialer.addr;
         let task_state = Arc::clone(&state);
         let probe_requested = Arc::clone(&self.probe_requested);
         kv_process::spawn(async move {
@@ -342,7 +344,7 @@ impl Http2Pool {
                     // What has arrived is read before a ping can time out.
                     biased;
                     result = connection => tracing::debug!(%backend, ?result, "connection ended"),
-                    () = pings.ping_until_unresponsive(ping, &task_state, &probe_requested) => {
+                    () = pings.ping_until_unresponsive(ping, &dialer, &task_state, &probe_requested) => {
                         tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
                     }
                 }
@@ -390,9 +392,11 @@ impl PingConfig {
     async fn ping_until_unresponsive(
         self,
         mut ping: PingPong,
+        dialer: &Dialer,
         state: &ConnectionState,
         probe_requested: &Notify,
     ) {
+        let mut last_ping_at: Option<Instant> = None;
         loop {
             let pong_timeout = tokio::select! {
                 () = sleep(self.interval) => self.timeout,
@@ -403,6 +407,14 @@ impl PingConfig {
             }
 
             state.has_received.store(false, Relaxed);
+            if last_ping_at.is_some_and(|at| at.elapsed() < self.min_gap) {
+                let is_silent = Box::pin(is_silent_on_new_connection(dialer, pong_timeout)).await;
+                if is_silent && !state.has_received.load(Relaxed) {
+                    return;
+                }
+                continue;
+            }
+
             // The reply of a busy backend waits behind its responses, which show just as well that
             // it is alive.
             let mut pong = pin!(ping.ping(Ping::opaque()));
@@ -411,8 +423,24 @@ impl PingConfig {
                     return;
                 }
             }
-
-            sleep(self.min_gap).await;
+            last_ping_at = Some(Instant::now());
         }
     }
+}
+
+/// Whether a backend leaves a new connection unanswered for `limit`. Like the reply to a ping, the
+/// first frame comes from a server's transport, even while all its workers are busy. A backend that
+/// refuses the connection is not silent: it may be finishing its calls before it stops.
+async fn is_silent_on_new_connection(dialer: &Dialer, limit: Duration) -> bool {
+    /// The preface of HTTP/2, and a SETTINGS frame without any setting.
+    const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+    let exchange = async {
+        let stream = dialer.connect_tcp().await?;
+        let mut stream = dialer.start_tls(stream, Alpn::Http2).await?;
+        stream.write_all(GREETING).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+    timeout(limit, exchange).await.is_err()
 }

@@ -11,7 +11,10 @@
 //! a connection by whether a request may be repeated.
 
 mod connect;
+pub(crate) mod connection_login;
 mod early_response;
+mod grpc_body;
+mod head_scanner;
 mod http1;
 mod http2;
 pub(crate) mod login;
@@ -26,10 +29,11 @@ use std::time::Duration;
 use kv_proto::internals::messages;
 
 pub(crate) use connect::{ConnectError, Dialer};
+pub(crate) use grpc_body::GrpcBody;
 pub(crate) use http1::{Http1Connection, Http1Pool};
 pub(crate) use http2::Http2Pool;
 pub(crate) use stream::Http2Body;
-pub(crate) use tunnel::open_tunnel;
+pub(crate) use tunnel::{TunnelEnd, open_tunnel};
 
 /// Idle connections are not reused after this time, because the backend may be about to close them.
 /// Node.js, Apache, Uvicorn and Hypercorn do so after 5 s.

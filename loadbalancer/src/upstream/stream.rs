@@ -105,6 +105,14 @@ impl Http2Connection {
     }
 }
 
+/// The failure of a stream whose response has begun, so that its request was executed.
+pub(super) fn classify_body_error(error: &h2::Error) -> UpstreamError {
+    match error.reason() {
+        Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
+        _ => UpstreamError::Broken(error.to_string()),
+    }
+}
+
 /// Decides by the error of a stream whether its request may have been executed. `may_be_stale`
 /// tells whether the backend may have closed the connection as idle.
 fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {

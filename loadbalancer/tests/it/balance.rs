@@ -60,15 +60,13 @@ async fn a_stream_flows_both_ways_and_keeps_its_trailers() {
     let mut body = client.send(request).await.unwrap().into_body();
 
     for i in 0..100u8 {
-        sender
-            .send(Ok(Frame::data(Bytes::from(vec![i; 1000]))))
-            .await
-            .unwrap();
+        let message = grpc_message(&[i; 1000]);
+        sender.send(Ok(Frame::data(message.clone()))).await.unwrap();
         let mut echoed = Vec::new();
-        while echoed.len() < 1000 {
+        while echoed.len() < message.len() {
             echoed.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
         }
-        assert_eq!(echoed, vec![i; 1000]);
+        assert_eq!(echoed, message);
     }
     assert_eq!(fixture.backend(Kind::Node, node.addr).unwrap().in_flight, 1);
 

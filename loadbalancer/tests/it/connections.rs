@@ -66,8 +66,15 @@ impl ScriptedBackend {
     }
 
     pub(crate) async fn with_config(config: loadbalancer::Config) -> ScriptedBackend {
+        ScriptedBackend::with_options(config, &loadbalancer::Options::default()).await
+    }
+
+    pub(crate) async fn with_options(
+        config: loadbalancer::Config,
+        options: &loadbalancer::Options,
+    ) -> ScriptedBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let fixture = Fixture::start(config).await;
+        let fixture = Fixture::start_with(config, options).await;
         // `test_config` makes the balancer look up its web backends under the host name `apps`.
         fixture
             .resolver
@@ -287,7 +294,7 @@ async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_ba
         let mut request = http::Request::post("http://a/").body(()).unwrap();
         request
             .headers_mut()
-            .extend(has_length.then(|| (http::header::CONTENT_LENGTH, 10.into())));
+            .extend(has_length.then(|| (http::header::CONTENT_LENGTH, STREAMED_BODY_BYTES.into())));
         let end_of_stream = false;
         let (_response, mut body) = client.send_request(request, end_of_stream).unwrap();
         body.send_data("part".into(), end_of_stream).unwrap();

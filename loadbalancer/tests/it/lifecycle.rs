@@ -6,13 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use loadbalancer::{Balancer, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::connections::RawConnection;
 use crate::support::*;
+
+/// A call for which a stopping balancer waits, and whose response begins before its first message.
+const LONG_CALL: &str = "/etcdserverpb.Maintenance/Defragment";
 
 async fn start_streaming_echo() -> TestBackend {
     TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
@@ -34,10 +37,7 @@ async fn draining_lets_a_long_stream_finish() {
     let stats_addr = fixture.balancer.stats_addr();
 
     let (mut sender, receiver) = futures::channel::mpsc::channel(1);
-    let request = grpc_request(
-        "/etcdserverpb.Maintenance/Snapshot",
-        StreamBody::new(receiver).boxed_unsync(),
-    );
+    let request = grpc_request(LONG_CALL, StreamBody::new(receiver).boxed_unsync());
     let client = fixture.connect_http2().await;
     let mut body = client.send(request).await.unwrap().into_body();
     assert_eq!(http1_status(stats_addr, get_request("/livez")).await, 200);
@@ -56,11 +56,11 @@ async fn draining_lets_a_long_stream_finish() {
     // The open stream still works in both directions, and the shutdown waits for its end.
     for i in 0..10u8 {
         sender
-            .try_send(Ok(Frame::data(Bytes::from(vec![i; 10]))))
+            .try_send(Ok(Frame::data(grpc_message(&[i; 10]))))
             .unwrap();
         assert_eq!(
             body.frame().await.unwrap().unwrap().into_data().unwrap(),
-            vec![i; 10]
+            grpc_message(&[i; 10])
         );
     }
     assert!(!shutdown.is_finished());
@@ -81,10 +81,7 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
     fixture.wait_until_usable(Kind::Node, 1).await;
 
     let (_open_sender, receiver) = futures::channel::mpsc::channel(1);
-    let request = grpc_request(
-        "/etcdserverpb.Maintenance/Snapshot",
-        StreamBody::new(receiver).boxed_unsync(),
-    );
+    let request = grpc_request(LONG_CALL, StreamBody::new(receiver).boxed_unsync());
     let mut body = fixture
         .connect_http2()
         .await
@@ -118,6 +115,45 @@ async fn idle_connections_do_not_delay_shutdown() {
             .await
             .unwrap()
     );
+}
+
+#[tokio::test]
+async fn a_request_that_follows_the_stop_on_an_open_connection_is_answered() {
+    const POST: &str = "POST / HTTP/1.1|host: a|content-length: 2||hi";
+    let app = TestBackend::echo("app").await;
+    let fixture = Fixture::with_apps(&[&app]).await;
+    let address = fixture.addr(Kind::Web);
+    let connect =
+        || RawConnection::new(tokio::net::TcpStream::from_std(connect_at_once(address)).unwrap());
+
+    let mut kept = connect();
+    kept.send(POST).await;
+    kept.read_until("app:hi").await;
+    // No task runs before the stop, so this connection is still in the kernel's queue.
+    let new = connect();
+
+    let mut shutdown = Box::pin(fixture.balancer.shutdown());
+    assert!(futures::poll!(&mut shutdown).is_pending());
+    while tokio::net::TcpStream::connect(address).await.is_ok() {
+        tokio::task::yield_now().await;
+    }
+
+    let mut clients = [kept, new];
+    for client in &mut clients {
+        client.send(POST).await;
+    }
+    for mut client in clients {
+        let response = client.read_until_closed().await;
+        assert!(response.ends_with("app:hi"), "{response}");
+    }
+    assert!(shutdown.await);
+}
+
+/// Connects without letting other tasks run.
+fn connect_at_once(address: std::net::SocketAddr) -> std::net::TcpStream {
+    let stream = std::net::TcpStream::connect(address).unwrap();
+    stream.set_nonblocking(true).unwrap();
+    stream
 }
 
 #[tokio::test]

@@ -188,3 +188,22 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let (response, _) = fixture.send_http1(Kind::Web, plain_http_request).await;
     assert_eq!(response.headers()["location"], "https://shop.test/");
 }
+
+#[tokio::test]
+async fn a_loop_is_detected_after_a_proxy_has_joined_the_lines_of_its_header() {
+    let app = TestBackend::start(|request| async move {
+        let id = request.headers()["cdn-loop"].as_bytes().to_vec();
+        http::Response::new(full_body(id))
+    })
+    .await;
+    let fixture = Fixture::with_apps(&[&app]).await;
+    let id = fixture.http1_body(Kind::Web, get_request("/")).await;
+
+    let mut request = get_request("/");
+    let joined = format!("first, {id}, last; note=\"köln\"").into_bytes();
+    request
+        .headers_mut()
+        .insert("cdn-loop", joined.try_into().unwrap());
+
+    assert_eq!(fixture.http1_status(Kind::Web, request).await, 508);
+}

@@ -218,3 +218,18 @@ async fn the_circuit_opens_if_no_instance_accepts_connections() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_request_that_crashes_its_workers_runs_twice_even_on_reused_connections() {
+    let backends = futures::future::join_all([(); 3].map(|()| start_faulty_backend())).await;
+    let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
+    for _ in 0..6 {
+        fixture.http1_status(Kind::Web, get_request("/")).await;
+    }
+
+    let status = fixture.http1_status(Kind::Web, get_request("/crash")).await;
+
+    assert_eq!(status, 502);
+    let request_count: usize = backends.iter().map(TestBackend::request_count).sum();
+    assert_eq!(request_count, 6 + 2);
+}

@@ -17,8 +17,8 @@ use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use loadbalancer::{
-    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, PoolConfig,
-    PoolSnapshot, Resolve, Seed, Thresholds,
+    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, Options,
+    PoolConfig, PoolSnapshot, Resolve, Seed, Thresholds,
 };
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -59,11 +59,16 @@ pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
 
 /// A message with gRPC's length prefix.
 pub(crate) fn grpc_frame(message: &impl prost::Message) -> Bytes {
+    grpc_message(&message.encode_to_vec())
+}
+
+/// Bytes with gRPC's length prefix.
+pub(crate) fn grpc_message(payload: &[u8]) -> Bytes {
     let mut out = BytesMut::new();
     // The message is not compressed.
     out.put_u8(0);
-    out.put_u32(u32::try_from(message.encoded_len()).unwrap());
-    message.encode(&mut out).unwrap();
+    out.put_u32(u32::try_from(payload.len()).unwrap());
+    out.put_slice(payload);
     out.freeze()
 }
 
@@ -330,8 +335,12 @@ impl Fixture {
     }
 
     pub(crate) async fn start(config: Config) -> Fixture {
+        Fixture::start_with(config, &Options::default()).await
+    }
+
+    pub(crate) async fn start_with(config: Config, options: &Options) -> Fixture {
         let resolver = FakeResolver::default();
-        let balancer = Balancer::start(config, Arc::new(resolver.clone()))
+        let balancer = Balancer::start_with(config, options, Arc::new(resolver.clone()))
             .await
             .unwrap();
         Fixture { balancer, resolver }
@@ -421,17 +430,24 @@ impl Fixture {
                 app.request_count() > before
             })
             .await;
-            tokio::time::pause();
-            tokio::time::advance(RESPONSE_TIMEOUT).await;
-            tokio::time::resume();
+            skip_response_timeout().await;
         };
         let (response, ()) = tokio::join!(self.send_http1(Kind::Web, request), advance_clock);
         response
     }
 }
 
-/// A response timeout that only expires in [`Fixture::send_and_time_out`].
+/// A response timeout that only expires in [`skip_response_timeout`].
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn skip_response_timeout() {
+    tokio::time::pause();
+    tokio::time::advance(RESPONSE_TIMEOUT).await;
+    tokio::time::resume();
+}
+
+/// The length of a body that the balancer forwards as it arrives, instead of reading it first.
+pub(crate) const STREAMED_BODY_BYTES: usize = 3 << 20;
 
 /// Sends a request over a new HTTP/1.1 connection, and returns the head and the body of the
 /// response.

@@ -111,8 +111,10 @@ async fn an_upload_aborted_by_the_client_ejects_no_backend() {
 
     for _ in 0..10 {
         let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
-        let partial_request = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 1000\r\n\r\nxxx";
-        client.write_all(partial_request).await.unwrap();
+        let partial_request = format!(
+            "PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: {STREAMED_BODY_BYTES}\r\n\r\nxxx"
+        );
+        client.write_all(partial_request.as_bytes()).await.unwrap();
         fixture
             .wait_until(Kind::Web, "sent", |pool| pool.backends[0].in_flight == 1)
             .await;
@@ -147,8 +149,9 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
     let fixture = Fixture::with_apps(&[&app]).await;
 
     let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
-    // Only three of the six bytes of the body are sent before the response arrives.
-    let partial_request = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
+    // Only the first chunk of the body is sent before the response arrives.
+    let partial_request =
+        b"PUT /x HTTP/1.1\r\nhost: b.test\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n";
     client.write_all(partial_request).await.unwrap();
     let mut response = Vec::new();
     while !response.ends_with(b"early") {
@@ -163,7 +166,7 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
             .unwrap()
     };
     assert_eq!(next_part().await, "abc");
-    client.write_all(b"def").await.unwrap();
+    client.write_all(b"3\r\ndef\r\n0\r\n\r\n").await.unwrap();
     assert_eq!(next_part().await, "def");
     fixture
         .wait_until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)

@@ -69,6 +69,14 @@ async fn files_are_served_below_their_path() {
         304
     );
 
+    // After a rollback, the client's copy is newer than the file.
+    let mut after_rollback = get_request("/assets/a%20b.txt");
+    let later = "Fri, 01 Jan 2100 00:00:00 GMT".parse().unwrap();
+    after_rollback
+        .headers_mut()
+        .insert("if-modified-since", later);
+    assert_eq!(fixture.http1_body(Kind::Web, after_rollback).await, "text");
+
     // A range request resumes a download only if the file is unchanged. Otherwise it gets the whole
     // file.
     let modified = file_response.headers()["last-modified"].to_str().unwrap();

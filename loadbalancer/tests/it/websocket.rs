@@ -196,6 +196,16 @@ async fn a_balancer_that_stops_waits_for_open_sockets() {
 }
 
 #[tokio::test]
+async fn an_idle_socket_does_not_use_up_the_drain_timeout() {
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut client, _backend) = open_websocket(&mut scripted).await;
+
+    let shutdown = tokio::spawn(scripted.fixture.balancer.shutdown());
+    assert_eq!(client.read_until_closed().await, "");
+    assert!(shutdown.await.unwrap());
+}
+
+#[tokio::test]
 async fn a_socket_ends_when_its_node_freezes() {
     let node = TestBackend::start(|mut request| async move {
         if request.uri().path() != "/chat" {

@@ -84,14 +84,15 @@ impl AnnounceFixture {
 
     pub(super) fn announce_as(&self, service: &str, extra_args: &str) -> (Process, u16) {
         let port = reserve_ports(1);
+        (self.announce_at(service, port, extra_args), port)
+    }
+
+    pub(super) fn announce_at(&self, service: &str, port: u16, extra_args: &str) -> Process {
         let script = format!(
             "port={port}; exec quorate announce {service} --address {} {extra_args}",
             url(port)
         );
-        (
-            self.spawn_script(&format!("{service}-{port}"), &script),
-            port,
-        )
+        self.spawn_script(&format!("{service}-{port}"), &script)
     }
 
     /// Starts a balancer, and returns it with its port for HTTP.

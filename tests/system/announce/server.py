@@ -1,7 +1,7 @@
 """A server that does nothing to stop gracefully. Usage: python -m server PORT
 
 It responds with its port. A test controls it through files in the working directory: /slow waits
-until `finish` exists, and /ready fails until `ready` exists.
+until `finish` exists, and /ready fails until `ready` exists. /stalled never sends its body.
 """
 
 import os
@@ -25,7 +25,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(200 if is_ready else 503)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        if self.path != "/stalled":
+            self.wfile.write(body)
 
     def log_message(self, *args):
         pass

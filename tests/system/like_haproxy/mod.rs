@@ -65,6 +65,14 @@ async fn balancer_matches_haproxy_with_gunicorn() {
 }
 
 #[tokio::test]
+async fn balancer_matches_haproxy_with_one_synchronous_worker() {
+    let Some(env) = TestEnv::new() else { return };
+    let (_server, port) = start_server(&env, "gunicorn --bind 127.0.0.1:PORT app:wsgi");
+    let proxies = Proxies::start(&env, Service::Http(port)).await;
+    proxies.compare("ask_http", HTTP_DIFFERENCES).await;
+}
+
+#[tokio::test]
 async fn balancer_matches_haproxy_with_uvicorn() {
     let Some(env) = TestEnv::new() else { return };
     let (_server, port) = start_server(

@@ -1,11 +1,11 @@
 //! The flags of `quorate announce`, and the announcement that follows from them.
-//!
-//! An announced address, once parsed, is a `Seed`.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command, FromArgMatches};
 use kv_client::Announcement;
 use kv_proto::mvccpb::KeyValue;
 
@@ -40,6 +40,10 @@ pub struct Args {
     /// How long balancers wait for a response [default: their --response-timeout]
     #[arg(long, value_name = "TIME")]
     timeout: Option<String>,
+    /// How long a response may pause after it has begun; event streams may pause for any time
+    /// [default: --timeout or the balancers' --response-timeout, whichever is longer]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    idle_timeout: Option<Duration>,
     /// How long requests can take to finish before the command is asked to stop
     // With the default, some of the 10 s that Docker grants a container are left for the command.
     #[arg(long, value_name = "TIME", default_value = "8s", value_parser = parse_duration)]
@@ -48,7 +52,40 @@ pub struct Args {
     #[arg(last = true)]
     pub(super) command: Vec<OsString>,
     #[command(flatten)]
+    explicit: ExplicitFlags,
+    #[command(flatten)]
     pub(super) probe: ProbeArgs,
+}
+
+/// Which flags of [`ProbeArgs`] the user has given. Parsing those removes their values from the
+/// matches, so this field must precede them.
+#[derive(Debug, Clone, Copy)]
+struct ExplicitFlags {
+    has_check_timeout: bool,
+}
+
+impl clap::Args for ExplicitFlags {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+impl FromArgMatches for ExplicitFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let source = matches.value_source("check_timeout");
+        Ok(ExplicitFlags {
+            has_check_timeout: source != Some(ValueSource::DefaultValue),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 fn parse_service_name(text: &str) -> Result<String, &'static str> {
@@ -102,6 +139,12 @@ impl Args {
         }
         if let Some(protocol) = &self.protocol {
             announcement = announcement.protocol(protocol);
+        }
+        if self.explicit.has_check_timeout {
+            announcement = announcement.check_timeout(self.probe.check_timeout);
+        }
+        if let Some(timeout) = self.idle_timeout {
+            announcement = announcement.idle_timeout(timeout);
         }
 
         // The address is parsed first, because the default name needs its port.

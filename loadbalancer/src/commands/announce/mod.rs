@@ -8,7 +8,9 @@
 mod args;
 mod child;
 mod drain;
+mod occupant;
 mod signals;
+mod sockets;
 
 use std::ffi::OsString;
 use std::io;
@@ -22,6 +24,7 @@ use tokio::time::{Instant, sleep};
 pub use self::args::{Args, Invalid};
 use self::child::Child;
 pub use self::child::run_helper;
+use self::occupant::Occupant;
 use self::signals::SignalListener;
 use super::probe::Probe;
 use super::services::fetch_warnings;
@@ -93,27 +96,42 @@ impl Announcer {
     pub async fn run(self, client: Client) -> Result<u8, Failure> {
         let mut signals = SignalListener::listen()?;
         if self.command.is_empty() {
-            self.announce(client, signals.wait_for_termination())
+            let occupant = None;
+            self.announce(client, occupant, signals.wait_for_termination())
                 .await?;
             return Ok(0);
         }
 
+        let occupant = self.find_occupant().await;
         let mut child = Child::start(&self.command)?;
-        let code = self.supervise(client, &mut child, &mut signals).await;
+        let code = self
+            .supervise(client, occupant, &mut child, &mut signals)
+            .await;
         child.terminate().await;
         Ok(code?)
+    }
+
+    /// The server that passes the health check although the command has not been started. A proxy
+    /// that forwards to the command does not count, because its check fails until then.
+    async fn find_occupant(&self) -> Option<Occupant<'_>> {
+        self.probe
+            .check_briefly(&self.endpoint, &self.instance)
+            .await
+            .ok()?;
+        Some(Occupant::at(&self.endpoint).await)
     }
 
     /// Announces the running command, and stops it gracefully on a signal. Returns its exit code.
     async fn supervise(
         &self,
         client: Client,
+        occupant: Option<Occupant<'_>>,
         child: &mut Child,
         signals: &mut SignalListener,
     ) -> Result<u8, kv_client::Error> {
         let mut event = None;
         let until_event = async { event = Some(next_event(child, signals).await) };
-        let was_announced = self.announce(client, until_event).await?;
+        let was_announced = self.announce(client, occupant, until_event).await?;
 
         // Let requests finish, unless the command exits or a second signal arrives.
         if was_announced && matches!(event, Some(SupervisorEvent::Stop(_))) {
@@ -151,12 +169,13 @@ impl Announcer {
     async fn announce(
         &self,
         client: Client,
+        occupant: Option<Occupant<'_>>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<bool, kv_client::Error> {
         let mut stop = pin!(stop);
         tokio::select! {
             () = &mut stop => return Ok(false),
-            () = self.wait_until_healthy() => {}
+            () = self.wait_until_healthy(occupant) => {}
         }
 
         // `try_keep` writes the announcement and renews its lease until `stop` resolves. The other
@@ -192,7 +211,11 @@ impl Announcer {
         }
     }
 
-    async fn wait_until_healthy(&self) {
+    async fn wait_until_healthy(&self, occupant: Option<Occupant<'_>>) {
+        if let Some(occupant) = occupant {
+            occupant.wait_until_replaced().await;
+        }
+
         let mut warn_at = Instant::now() + FIRST_WARNING_DELAY;
         while let Err(failure) = self.probe.check(&self.endpoint, &self.instance).await {
             if Instant::now() >= warn_at {

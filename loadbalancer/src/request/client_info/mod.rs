@@ -7,10 +7,13 @@ mod forwarded;
 mod trusted;
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
+use crate::upstream::connection_login::{LoginOwner, logs_in_connection};
 pub(crate) use forwarded::FORWARDED_FOR;
 use forwarded::{FORWARDED, FORWARDED_HOST, FORWARDED_PROTO, ForwardedHeaders, REAL_IP};
 pub use trusted::{AddressRange, InvalidRange};
@@ -28,6 +31,8 @@ pub(crate) struct ClientInfo {
     ip_header: HeaderValue,
     /// `None` unless the request has come through a trusted proxy.
     proxy: Option<Box<ProxyInfo>>,
+    /// Identifies the connection, from its first request that logs in on a connection to a backend.
+    login_id: OnceLock<u64>,
 }
 
 /// How a request has come through a trusted proxy.
@@ -52,6 +57,38 @@ impl ClientInfo {
             is_secure,
             ip_header,
             proxy: None,
+            login_id: OnceLock::new(),
+        }
+    }
+
+    /// Records a request on this client's connection. Call it before [`Self::forwarded_client`].
+    pub(crate) fn record_request(&self, headers: &HeaderMap) {
+        if logs_in_connection(headers) {
+            self.login_id.get_or_init(unique_id);
+        }
+    }
+
+    /// This client as the owner of connections to backends. `None` if it cannot have logged in on
+    /// any.
+    pub(crate) fn login_owner(&self, request: &Parts) -> Option<LoginOwner> {
+        let id = *self.login_id.get()?;
+        // Several users may share an HTTP/2 connection, so their logins last for one request.
+        let connection_id = match request.version {
+            Version::HTTP_2 => unique_id(),
+            _ => id,
+        };
+        Some(LoginOwner {
+            connection_id,
+            ip: self.ip,
+        })
+    }
+
+    /// The same client, as the only hop before the balancer.
+    pub(crate) fn without_proxies(self, is_secure: bool) -> ClientInfo {
+        ClientInfo {
+            is_secure,
+            proxy: None,
+            ..self
         }
     }
 
@@ -84,6 +121,7 @@ impl ClientInfo {
         };
         Some(ClientInfo {
             proxy: Some(Box::new(proxy)),
+            login_id: self.login_id.clone(),
             ..ClientInfo::new(forwarded.client.unwrap_or(self.ip), is_secure)
         })
     }
@@ -176,6 +214,11 @@ impl ClientInfo {
 /// Whether backends learn the address of the client from this header.
 pub(crate) fn is_client_address_header(name: &HeaderName) -> bool {
     [FORWARDED, FORWARDED_FOR, REAL_IP].contains(name)
+}
+
+fn unique_id() -> u64 {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    NEXT_ID.fetch_add(1, Relaxed)
 }
 
 fn join_header_values(elements: &[&[u8]]) -> HeaderValue {

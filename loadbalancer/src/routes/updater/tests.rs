@@ -35,11 +35,18 @@ impl Fixture {
     }
 
     /// Replaces all announcements. Each is given as its service, its paths separated by spaces, and
-    /// its create revision or [`RESERVATION`].
+    /// its create revision or [`RESERVATION`]. A path such as `/a@5` was first claimed at revision 5.
     fn announce(&mut self, announcements: &[(&str, &str, i64)]) {
         let mut kvs = Vec::new();
         for (index, (service, paths, revision)) in announcements.iter().enumerate() {
-            let paths: Vec<&str> = paths.split(' ').collect();
+            let claims = paths.split(' ').filter_map(|path| path.split_once('@'));
+            let claimed_at: BTreeMap<&str, i64> = claims
+                .map(|(path, revision)| (path, revision.parse().unwrap()))
+                .collect();
+            let paths: Vec<&str> = paths
+                .split(' ')
+                .filter_map(|path| path.split('@').next())
+                .collect();
             let (key, value) = match *revision {
                 RESERVATION => (
                     format!("services/{service}"),
@@ -47,7 +54,7 @@ impl Fixture {
                 ),
                 _ => (
                     format!("services/{service}/{index}"),
-                    serde_json::json!({"path": paths, "address": "a:1"}),
+                    serde_json::json!({"path": paths, "address": "a:1", "claimed_at": claimed_at}),
                 ),
             };
             kvs.push(KeyValue {
@@ -89,9 +96,8 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     fixture.announce(&[shop, shop, late, admin]);
     assert_eq!(fixture.route_lines(), ["/admin admin 1", "/ shop 2"]);
 
-    // `shop` keeps its path although its instances have been replaced, and `late` now has the
-    // oldest claim.
-    fixture.announce(&[late, ("shop", "/", 11)]);
+    // `shop` keeps its path after its instances have been replaced, because they carry on its claim.
+    fixture.announce(&[late, ("shop", "/@5", 11)]);
     assert_eq!(fixture.route_lines(), ["/admin admin 0", "/ shop 1"]);
 
     fixture.announce(&[late]);
@@ -112,6 +118,19 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
 
     fixture.announce(&[late, reserved, shop]);
     assert_eq!(fixture.route_lines(), ["/ shop 2"]);
+}
+
+#[test]
+fn the_owner_of_a_path_does_not_depend_on_when_the_balancer_started() {
+    let staging = ("staging", "/shop /new", 7);
+    let redeployed = [staging, ("shop", "/shop@5 /new", 11)];
+    let mut running = Fixture::new();
+    running.announce(&[("shop", "/shop", 5), staging]);
+
+    for mut fixture in [running, Fixture::new()] {
+        fixture.announce(&redeployed);
+        assert_eq!(fixture.route_lines(), ["/shop shop 1", "/new staging 1"]);
+    }
 }
 
 #[test]
@@ -253,13 +272,7 @@ fn expected_routes(
         })
         .collect();
 
-    // The lowest rank wins: the current owner, then the oldest claim.
-    let rank = |claim: &Claim<'_>| {
-        let is_owner = previous_routes
-            .get(&claim.path)
-            .is_some_and(|(owner, _)| owner == claim.service);
-        (!is_owner, claim.revision, claim.service.to_owned())
-    };
+    let rank = |claim: &Claim<'_>| (claim.revision, claim.service.to_owned());
 
     let mut routes = BTreeMap::new();
     for path in claims

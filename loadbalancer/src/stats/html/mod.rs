@@ -155,6 +155,8 @@ mod tests {
             has_response: true,
             answers_checks_while_busy: false,
             term_id: None,
+            was_refused: false,
+            service: None,
             passed: true,
             summary: "<script>&".to_owned(),
             latency: Duration::ZERO,

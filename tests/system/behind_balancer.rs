@@ -1,0 +1,101 @@
+//! What clients of the store see behind a balancer, and while that is replaced.
+
+use kv_client::{Client, Config};
+use kv_process::child::Signal;
+use kv_proto::etcdserverpb::WatchCreateRequest;
+use quorate_harness::{
+    BalancerPorts, Cluster, DEADLINE, Launcher, Process, put, put_eventually, reserve_ports,
+    start_balancer,
+};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+/// Starts a balancer whose three ports begin at `port`.
+fn start(cluster: &Cluster, name: &str, port: u16, flags: &str) -> Process {
+    let flags = format!("--web-routes --check-timeout=60s {flags}");
+    start_balancer(
+        name,
+        cluster.dir(),
+        BalancerPorts::starting_at(port),
+        flags.split(' '),
+    )
+}
+
+fn client_at(port: u16) -> Client {
+    Client::new(Config::new([format!("127.0.0.1:{port}")])).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_from_now_begins_after_the_clients_own_write() {
+    let cluster = Launcher::new(3).start().await;
+    let port = reserve_ports(3);
+    let _balancer = start(
+        &cluster,
+        "balancer",
+        port,
+        &format!("--seed={}", cluster.addresses()),
+    );
+    let client = client_at(port);
+    put_eventually(&client, "key", "first").await;
+
+    for round in 0..200 {
+        let written = put(&client, "key", "value").await.unwrap();
+        let request = WatchCreateRequest {
+            key: "key".into(),
+            ..WatchCreateRequest::default()
+        };
+        let watch = client.watch(request).await.unwrap();
+        assert_eq!(watch.header().revision, written, "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_balancer_is_replaced_only_on_request_and_by_one_that_works() {
+    let cluster = Launcher::new(1).start().await;
+    let port = reserve_ports(3);
+    let seed = format!("--seed={}", cluster.addresses());
+    let mut running = start(&cluster, "running", port, &seed);
+    running.wait_until_logged("listening for stats").await;
+
+    let wrong_seed = format!("--take-over --seed=127.0.0.1:{}", reserve_ports(1));
+    for (name, flags, error) in [
+        ("unasked", &seed, "replace that balancer with --take-over"),
+        ("broken", &wrong_seed, "the other balancer keeps running"),
+    ] {
+        let mut second = start(&cluster, name, port, flags);
+        assert!(!second.wait_for_exit(DEADLINE).await.success());
+        assert!(second.log().contains(error), "{}", second.log());
+        put_eventually(&client_at(port), "key", name).await;
+        assert!(running.is_alive());
+    }
+
+    let _successor = start(&cluster, "successor", port, &format!("--take-over {seed}"));
+    assert!(running.wait_for_exit(DEADLINE).await.success());
+    put_eventually(&client_at(port), "key", "successor").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_balancer_starts_while_the_previous_one_drains() {
+    let cluster = Launcher::new(1).start().await;
+    let port = reserve_ports(3);
+    let flags = format!("--drain-timeout=10m --seed={}", cluster.addresses());
+    let mut old = start(&cluster, "old", port, &flags);
+    old.wait_until_logged("listening for stats").await;
+
+    // The balancer waits for an HTTP/2 client to acknowledge its GOAWAY, which this one never does.
+    let web_port = BalancerPorts::starting_at(port).http.unwrap();
+    let mut stalled = TcpStream::connect(("127.0.0.1", web_port)).await.unwrap();
+    let preface_and_settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    stalled.write_all(preface_and_settings).await.unwrap();
+    stalled.readable().await.unwrap();
+    old.signal(Signal::TERM);
+    old.wait_until_logged("draining").await;
+
+    let new = start(&cluster, "new", port, &flags);
+    new.wait_until_logged("listening for stats").await;
+    assert!(old.is_alive());
+
+    drop(stalled);
+    assert!(old.wait_for_exit(DEADLINE).await.success());
+    put_eventually(&client_at(port), "key", "value").await;
+}
