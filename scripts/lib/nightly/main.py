@@ -228,7 +228,8 @@ def _parse_arguments() -> argparse.Namespace:
     add(
         "--plant",
         metavar="NAME",
-        help="enable a mistake of tests/support/planted in the sections sim…; such a run never passes",
+        help="enable a mistake of tests/support/planted in the sections sim…; "
+        "such a run never passes",
     )
     return parser.parse_intermixed_args()
 

@@ -71,7 +71,7 @@ def _time_limit_seconds(context: SectionContext) -> str:
 
 
 def _runner_flags(section: str) -> list[str]:
-    """Runs test binaries through scripts/helpers/test-runner, which selects the tests of `section`."""
+    """Runs test binaries through `test-runner`, which selects the tests of `section`."""
     return ["--config", f"target.'cfg(unix)'.runner = ['scripts/helpers/test-runner', '{section}']"]
 
 

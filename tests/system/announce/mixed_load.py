@@ -15,11 +15,13 @@ import threading
 from pathlib import Path
 
 import grpc
+from websockets.exceptions import WebSocketException
 from websockets.sync.client import connect
 
 PORTS = [int(port) for port in sys.argv[1:]]
 TIMEOUT_SECONDS = 60
 PAUSE_SECONDS = 0.02
+REQUEST_ERRORS = (OSError, http.client.HTTPException, WebSocketException, grpc.RpcError)
 
 stop = threading.Event()
 sent = collections.Counter()
@@ -42,19 +44,23 @@ def open_http(port):
     return connection
 
 
+def is_open(connection):
+    """Like urllib3, looks whether the other side has closed an idle connection."""
+    return connection.sock and not select.select([connection.sock], [], [], 0)[0]
+
+
 def http_sender(first, path, is_kept):
     connection = None
 
     def send(request_id):
         nonlocal connection
-        # Like urllib3, look whether the other side has closed an idle connection.
-        is_usable = connection and connection.sock and not select.select([connection.sock], [], [], 0)[0]
-        if not (is_kept and is_usable):
+        if not (is_kept and connection and is_open(connection)):
             connection = connect_to_any(first, open_http)
         connection.request("POST", path, request_id)
         response = connection.getresponse()
         body = response.read()
-        assert response.status == 200, body
+        if response.status != 200:
+            raise http.client.HTTPException(response.status, body)
         return body
 
     return send
@@ -89,7 +95,7 @@ def run_client(name, service, send):
         request_id = f"{name}/{number}"
         try:
             response = send(request_id.encode()).decode()
-        except Exception as error:
+        except REQUEST_ERRORS as error:
             faults["lost"].append(f"{request_id}: {error!r}")
         else:
             if response != f"{service} {request_id}":
@@ -109,16 +115,18 @@ for first in range(len(PORTS)):
         (f"websocket-{first}", "chat", websocket_sender(first)),
     ]
 
-# gRPC's threads do not block the signal, so it needs a handler.
-signal.signal(signal.SIGUSR1, lambda *_: threading.Thread(target=stop.set).start())
+# gRPC's threads do not block the signal, so it needs a handler. The main thread never waits for
+# `stop`, whose lock it could otherwise hold while the handler runs.
+signal.signal(signal.SIGUSR1, lambda *_: stop.set())
+threading.excepthook = lambda crash: faults["lost"].append(repr(crash.exc_value))
 threads = [threading.Thread(target=run_client, args=client) for client in clients]
 for thread in threads:
     thread.start()
 print("running")
-while not stop.wait(PAUSE_SECONDS):
-    pass
 for thread in threads:
-    thread.join()
+    # Only the main thread runs signal handlers, and another thread may receive the signal.
+    while thread.is_alive():
+        thread.join(PAUSE_SECONDS)
 
 executions = collections.Counter(Path("executed.txt").read_text().split())
 faults["repeated"] = [request_id for request_id, count in executions.items() if count > 1]
