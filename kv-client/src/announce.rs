@@ -397,7 +397,8 @@ impl Announcement {
         }
     }
 
-    /// Safe to retry after an unknown outcome: the put replaces itself, and an unused lease expires.
+    /// Safe to retry after an unknown outcome: the put replaces itself, and an unused lease
+    /// expires.
     async fn try_register(
         &self,
         client: &Client,

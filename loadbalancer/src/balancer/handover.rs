@@ -10,8 +10,8 @@
 //! 1. The successor sends a [`Request`].
 //! 2. The predecessor answers with the port's socket and the Unix socket, or declines. It keeps
 //!    serving.
-//! 3. Once the successor serves, it sends one more byte, and the predecessor stops. If the successor
-//!    exits first, nothing has changed.
+//! 3. Once the successor serves, it sends one more byte, and the predecessor stops. If the
+//!    successor exits first, nothing has changed.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -231,7 +231,8 @@ fn receive_sockets(stream: &UnixStream) -> io::Result<(u8, Vec<OwnedFd>)> {
     Ok((answer[0], sockets))
 }
 
-/// An abstract socket has no file permissions, so any local user can connect to it or take its name.
+/// An abstract socket has no file permissions, so any local user can connect to it or take its
+/// name.
 fn is_same_user(stream: &UnixStream) -> io::Result<bool> {
     Ok(stream.peer_cred()?.uid() == rustix::process::geteuid().as_raw())
 }

@@ -2,8 +2,8 @@
 //!
 //! An announcement outlives its instance until its lease expires, and for any time while the store
 //! has no quorum. Another server that binds the port meanwhile passes the health checks too. So
-//! once an instance has refused a connection, its port is *in doubt*, and gets no requests until one
-//! of these shows that it is still the instance's:
+//! once an instance has refused a connection, its port is *in doubt*, and gets no requests until
+//! one of these shows that it is still the instance's:
 //!
 //! - The health check's response names the service in `Quorate-Service`.
 //! - The announcement's lease is renewed, so its announcer is alive.

@@ -21,12 +21,12 @@ use crate::backend::{Backend, Kind};
 use crate::pool::Pool;
 use crate::pool::retry_budget::RetryBudget;
 use crate::request::client_info::ClientInfo;
+use crate::request::connection_login::LoginOwner;
 use crate::request::headers::{self, ForwardedRequest};
 use crate::request::replay::{ReplayBody, ReplayBuffer, UploadProgress};
 use crate::request::resend;
 use crate::response::body::BodySource;
 use crate::response::error::ErrorFormat;
-use crate::upstream::connection_login::LoginOwner;
 use crate::upstream::protocol::Protocol;
 use crate::upstream::{GrpcBody, ReusePolicy, TunnelEnd, UpstreamError, open_tunnel};
 

@@ -2,6 +2,7 @@
 //! of its body that allows another attempt.
 
 pub(crate) mod client_info;
+pub(crate) mod connection_login;
 pub(crate) mod headers;
 pub(crate) mod path;
 pub(crate) mod replay;

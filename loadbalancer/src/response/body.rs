@@ -225,8 +225,8 @@ impl BackendBody {
     }
 
     /// Ends a gRPC response of which the client has a part of a message, so that it would ignore
-    /// trailers. `REFUSED_STREAM` is the only code that clients report as `UNAVAILABLE`, but it also
-    /// lets them repeat the call.
+    /// trailers. `REFUSED_STREAM` is the only code that clients report as `UNAVAILABLE`, but it
+    /// also lets them repeat the call.
     fn reset_within_message(&self) -> BoxError {
         let reason = if self.is_idempotent {
             Reason::REFUSED_STREAM

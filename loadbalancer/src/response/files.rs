@@ -166,8 +166,8 @@ impl Files {
     }
 }
 
-/// Whether the client has this version of the file. The times must be equal, because a rollback puts
-/// an older file in place of the client's copy.
+/// Whether the client has this version of the file. The times must be equal, because a rollback
+/// puts an older file in place of the client's copy.
 fn is_cached_by_client<B>(request: &Parts, response: &Response<B>) -> bool {
     let cached = request.headers.get(IF_MODIFIED_SINCE);
     response.status().is_success()

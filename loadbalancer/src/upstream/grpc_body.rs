@@ -1,8 +1,8 @@
 //! The body of a gRPC response, which is passed on in whole messages.
 //!
 //! If a backend fails, its client gets a status in trailers. gRPC allows trailers only between
-//! messages: after a part of one, clients ignore the status and report `INTERNAL`, which they do not
-//! retry. So the parts of a message wait here until it is complete.
+//! messages: after a part of one, clients ignore the status and report `INTERNAL`, which they do
+//! not retry. So the parts of a message wait here until it is complete.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

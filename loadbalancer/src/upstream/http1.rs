@@ -1,6 +1,6 @@
 //! HTTP/1.1 connections to a backend, with hyper's client. Idle ones are reused, starting with the
 //! most recently used. One on which a client has logged in serves only that client
-//! ([`super::connection_login`]).
+//! ([`crate::request::connection_login`]).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use kv_tls::Alpn;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::connection_login::{LoginOwner, logs_in_connection};
 use super::early_response::{ConnectionFlags, EarlyResponseStream};
 use super::head_scanner::HeadScanner;
 use super::{
     ConnectError, Dialer, IDLE_CLOSE_WINDOW, IDLE_MAX, Limits, ReusePolicy, UpstreamError,
 };
+use crate::request::connection_login::{LoginOwner, logs_in_connection};
 use crate::request::headers::{KEEP_ALIVE, comma_separated_values};
 use crate::request::replay::{ReplayBody, ReplayBuffer};
 

@@ -11,8 +11,8 @@
 //! a connection by whether a request may be repeated.
 
 mod connect;
-pub(crate) mod connection_login;
 mod early_response;
+mod error;
 mod grpc_body;
 mod head_scanner;
 mod http1;
@@ -26,9 +26,8 @@ mod tunnel;
 
 use std::time::Duration;
 
-use kv_proto::internals::messages;
-
 pub(crate) use connect::{ConnectError, Dialer};
+pub(crate) use error::UpstreamError;
 pub(crate) use grpc_body::GrpcBody;
 pub(crate) use http1::{Http1Connection, Http1Pool};
 pub(crate) use http2::Http2Pool;
@@ -78,66 +77,5 @@ impl Default for Limits {
             connect_timeout: Duration::from_secs(1),
             response_timeout: Duration::from_secs(60),
         }
-    }
-}
-
-/// Why an attempt on a backend failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UpstreamError {
-    /// No connection could be made: nothing was sent.
-    #[error("{0}")]
-    Connect(#[from] ConnectError),
-    /// The connection ended before the request was sent, or the backend refused the request
-    /// (REFUSED_STREAM): certainly not executed.
-    #[error("not executed: {0}")]
-    NotExecuted(String),
-    /// Certainly not executed, because the backend is closing a connection that has served before.
-    /// A new one may work.
-    #[error("not executed, because the connection is closing: {0}")]
-    Closing(String),
-    /// The request was not sent, because its head is so large that the backend could close the
-    /// connection, which other requests share.
-    #[error("the head of the request is too large for this service")]
-    TooLarge,
-    /// An idle connection ended right after the request was sent. Most likely the backend had just
-    /// closed it, but it may have read the request first (RFC 9112, 9.5).
-    #[error("idle connection lost: {0}")]
-    Stale(String),
-    /// The connection broke after the request, or a part of it, was sent.
-    #[error("connection lost: {0}")]
-    Broken(String),
-    /// The backend ended this one stream without a response. The request can be the cause, for
-    /// example its deadline.
-    #[error("stream reset: {0}")]
-    Reset(h2::Reason),
-    /// There is no response, and the request body was not sent completely: the backend closed the
-    /// connection, or the client aborted it.
-    #[error("upload interrupted: {0}")]
-    Upload(String),
-    /// No response within [`Limits::response_timeout`].
-    #[error("no response within {0:?}")]
-    Timeout(Duration),
-    /// The backend has stopped answering its health checks while it had the request.
-    #[error("the backend is frozen")]
-    Frozen,
-}
-
-impl UpstreamError {
-    /// Whether the backend has refused the connection because it has too many. h2 exposes the
-    /// reason in a GOAWAY frame only as a part of its message.
-    pub(crate) fn is_connection_limit(&self) -> bool {
-        matches!(self, UpstreamError::Closing(reason) if reason.contains(messages::TOO_MANY_CONNECTIONS))
-    }
-
-    /// Whether the backend certainly did not execute the request.
-    #[must_use]
-    pub(crate) fn is_not_executed(&self) -> bool {
-        matches!(
-            self,
-            UpstreamError::Connect(_)
-                | UpstreamError::NotExecuted(_)
-                | UpstreamError::Closing(_)
-                | UpstreamError::TooLarge
-        )
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
-use crate::upstream::connection_login::{LoginOwner, logs_in_connection};
+use crate::request::connection_login::{LoginOwner, logs_in_connection};
 pub(crate) use forwarded::FORWARDED_FOR;
 use forwarded::{FORWARDED, FORWARDED_HOST, FORWARDED_PROTO, ForwardedHeaders, REAL_IP};
 pub use trusted::{AddressRange, InvalidRange};

@@ -35,7 +35,8 @@ impl Fixture {
     }
 
     /// Replaces all announcements. Each is given as its service, its paths separated by spaces, and
-    /// its create revision or [`RESERVATION`]. A path such as `/a@5` was first claimed at revision 5.
+    /// its create revision or [`RESERVATION`]. A path such as `/a@5` was first claimed at revision
+    /// 5.
     fn announce(&mut self, announcements: &[(&str, &str, i64)]) {
         let mut kvs = Vec::new();
         for (index, (service, paths, revision)) in announcements.iter().enumerate() {
@@ -96,7 +97,8 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     fixture.announce(&[shop, shop, late, admin]);
     assert_eq!(fixture.route_lines(), ["/admin admin 1", "/ shop 2"]);
 
-    // `shop` keeps its path after its instances have been replaced, because they carry on its claim.
+    // `shop` keeps its path after its instances have been replaced, because they carry on its
+    // claim.
     fixture.announce(&[late, ("shop", "/@5", 11)]);
     assert_eq!(fixture.route_lines(), ["/admin admin 0", "/ shop 1"]);
 

@@ -1,7 +1,7 @@
 //! Connections to a backend that belong to one client, because it has logged in on them.
 //!
-//! With NTLM and Negotiate, a login lasts as long as the TCP connection, and later requests carry no
-//! credentials. A proxy must not share such a connection (RFC 4559, section 6).
+//! With NTLM and Negotiate, a login lasts as long as the TCP connection, and later requests carry
+//! no credentials. A proxy must not share such a connection (RFC 4559, section 6).
 
 use std::net::IpAddr;
 
