@@ -60,7 +60,7 @@ async fn a_running_balancer_is_replaced_only_on_request_and_by_one_that_works() 
     let wrong_seed = format!("--take-over --seed=127.0.0.1:{}", reserve_ports(1));
     for (name, flags, error) in [
         ("unasked", &seed, "replace that balancer with --take-over"),
-        ("broken", &wrong_seed, "the other balancer keeps running"),
+        ("broken", &wrong_seed, "found no healthy storage node"),
     ] {
         let mut second = start(&cluster, name, port, flags);
         assert!(!second.wait_for_exit(DEADLINE).await.success());
@@ -68,6 +68,18 @@ async fn a_running_balancer_is_replaced_only_on_request_and_by_one_that_works() 
         put_eventually(&client_at(port), "key", name).await;
         assert!(running.is_alive());
     }
+
+    // Without `--web-routes`, the site's port would close.
+    let ports = BalancerPorts::starting_at(port);
+    let mut partial = start_balancer("partial", cluster.dir(), ports, ["--take-over", &seed]);
+    assert!(!partial.wait_for_exit(DEADLINE).await.success());
+    assert!(partial.log().contains("flags lack"), "{}", partial.log());
+
+    let mut stopped = start(&cluster, "stopped", port, &wrong_seed);
+    stopped.wait_until_logged("backend found").await;
+    assert!(stopped.terminate(DEADLINE).await.success());
+    put_eventually(&client_at(port), "key", "stopped").await;
+    assert!(running.is_alive());
 
     let _successor = start(&cluster, "successor", port, &format!("--take-over {seed}"));
     assert!(running.wait_for_exit(DEADLINE).await.success());
@@ -97,5 +109,21 @@ async fn a_balancer_starts_while_the_previous_one_drains() {
 
     drop(stalled);
     assert!(old.wait_for_exit(DEADLINE).await.success());
+    put_eventually(&client_at(port), "key", "value").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_successor_serves_at_once_if_the_running_balancer_dies() {
+    let cluster = Launcher::new(1).start().await;
+    let port = reserve_ports(3);
+    let seed = format!("--seed={}", cluster.addresses());
+    let mut running = start(&cluster, "running", port, &seed);
+    running.wait_until_logged("listening for stats").await;
+
+    let flags = format!("--take-over --web-service=absent {seed}");
+    let successor = start(&cluster, "successor", port, &flags);
+    successor.wait_until_logged("backend found").await;
+    running.kill();
+
     put_eventually(&client_at(port), "key", "value").await;
 }

@@ -62,6 +62,8 @@ struct ClientsInner {
     connection_observer: RejectionObserver,
     request_observer: RejectionObserver,
     /// Keeps HTTP/2 clients waiting until the server is ready.
+    /// Whether another process serves the ports, so that a slow stop keeps no client waiting.
+    has_successor: AtomicBool,
     gate: OnceLock<StartupGate>,
 }
 
@@ -112,6 +114,12 @@ pub fn set_startup_gate(clients: &Clients, gate: StartupGate) {
     assert!(clients.0.gate.set(gate).is_ok(), "clients have one gate");
 }
 
+/// Records that another process has taken over the ports. Idle connections then get much longer for
+/// one more request when the ports stop.
+pub fn set_has_successor(clients: &Clients) {
+    clients.0.has_successor.store(true, Relaxed);
+}
+
 /// Sets the callback for connections that are rejected or delayed because there are too many.
 pub fn on_rejected_connection(clients: &Clients, callback: RejectionCallback) {
     clients.0.connection_observer.set(callback);
@@ -139,6 +147,7 @@ impl Clients {
             requests_refused: AtomicU64::new(0),
             connection_observer: RejectionObserver::default(),
             request_observer: RejectionObserver::default(),
+            has_successor: AtomicBool::new(false),
             gate: OnceLock::new(),
         }))
     }
@@ -302,6 +311,10 @@ impl Connection {
             return None;
         }
         Some(guard)
+    }
+
+    pub(crate) fn has_successor(&self) -> bool {
+        self.client.clients.0.has_successor.load(Relaxed)
     }
 
     pub(crate) fn has_requests(&self) -> bool {

@@ -68,7 +68,9 @@ pub mod internals {
     // A `StartupGate` holds back HTTP/2 clients until the server is ready.
     pub use crate::{
         bind::{bind, bind_host, bind_ipv6_only},
-        clients::{on_rejected_connection, on_rejected_request, set_startup_gate},
+        clients::{
+            on_rejected_connection, on_rejected_request, set_has_successor, set_startup_gate,
+        },
         descriptors::FileBudget,
         fair_pool::on_rejected_reservation,
         metric_table::{Handle, Metric, MetricInfo, MetricKind},

@@ -17,6 +17,8 @@ const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// The time for a further request. It is short, because every idle connection delays the stop by
 /// that much.
 const NEXT_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// The same if another process serves the port already.
+const NEXT_REQUEST_GRACE_WITH_SUCCESSOR: Duration = Duration::from_secs(15);
 
 /// The grace periods of a port.
 #[derive(Clone, Copy)]
@@ -45,10 +47,15 @@ impl StopGrace<'_> {
     pub(crate) async fn wait_for_last_request(self, connection: &Connection) {
         self.stop.cancelled().await;
         connection.mark_closing();
+        let grace = if connection.has_successor() {
+            NEXT_REQUEST_GRACE_WITH_SUCCESSOR
+        } else {
+            NEXT_REQUEST_GRACE
+        };
 
         loop {
             let was_idle = !connection.has_requests();
-            sleep(self.limit(NEXT_REQUEST_GRACE)).await;
+            sleep(self.limit(grace)).await;
             if was_idle {
                 return;
             }

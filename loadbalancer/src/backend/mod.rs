@@ -409,8 +409,7 @@ impl Backend {
     /// Records a health check. Returns whether it changed the state.
     pub(crate) fn record_check(&self, mut check: LastCheck) -> bool {
         if check.passed && self.port_doubted_at().is_some() {
-            check.summary +=
-                ", but the port was closed and its announcement has not been renewed since";
+            check.summary += ", but another program may have taken over the port";
         }
 
         self.counters.checks.fetch_add(1, Relaxed);

@@ -8,8 +8,8 @@
 //! after the port's address. Both sides require that the other runs as the same user.
 //!
 //! 1. The successor sends a [`Request`].
-//! 2. The predecessor answers with the port's socket and the Unix socket, or declines. It keeps
-//!    serving.
+//! 2. The predecessor answers with the port's socket, the Unix socket and the number of its ports,
+//!    or declines. It keeps serving.
 //! 3. Once the successor serves, it sends one more byte, and the predecessor stops. If the
 //!    successor exits first, nothing has changed.
 
@@ -20,6 +20,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net as unix;
 use std::time::Duration;
 
+use kv_serve::{Port, internals::set_has_successor};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags,
@@ -55,8 +56,10 @@ pub(super) enum HandoverError {
     Declined,
     #[error("no balancer of this user offers it")]
     NotOffered,
-    #[error("this balancer is not ready")]
+    #[error("the warnings in its log have the cause")]
     NotReady(String),
+    #[error("it listens on an address that this balancer's flags lack")]
+    WouldClosePort,
 }
 
 /// A port that this balancer can pass on.
@@ -71,7 +74,9 @@ pub(super) struct Offer {
 #[derive(Debug)]
 pub(super) struct Predecessor {
     stream: UnixStream,
-    pub is_draining: bool,
+    is_draining: bool,
+    /// How many ports it has.
+    pub port_count: usize,
 }
 
 /// How the offers of a balancer relate to its shutdown.
@@ -81,6 +86,8 @@ pub(super) struct Succession {
     pub draining: CancellationToken,
     /// Cancelled by an offer when a successor serves its port.
     pub replaced: CancellationToken,
+    /// How many ports the balancer has.
+    pub port_count: u8,
 }
 
 impl Offer {
@@ -94,11 +101,11 @@ impl Offer {
         })
     }
 
-    /// Offers the port until `port_stop` is cancelled, and cancels that once it is taken over.
-    pub(super) async fn run(self, port_stop: CancellationToken, succession: Succession) {
+    /// Offers the port until it stops, and stops it once it is taken over.
+    pub(super) async fn run(self, port: Port, succession: Succession) {
         let until_taken_over = async {
             loop {
-                match self.serve_one_request(&succession.draining).await {
+                match self.serve_one_request(&succession).await {
                     Ok(true) => return,
                     Ok(false) => {}
                     Err(error) => {
@@ -110,45 +117,46 @@ impl Offer {
             }
         };
 
-        if port_stop
+        if port
+            .stop
             .run_until_cancelled(until_taken_over)
             .await
             .is_some()
         {
             succession.replaced.cancel();
-            port_stop.cancel();
+            set_has_successor(&port.clients);
+            port.stop.cancel();
         }
     }
 
     /// Returns whether the port was taken over.
-    async fn serve_one_request(&self, draining: &CancellationToken) -> io::Result<bool> {
+    async fn serve_one_request(&self, succession: &Succession) -> io::Result<bool> {
         let (mut stream, _) = self.requests.accept().await?;
         if !is_same_user(&stream)? {
             return Ok(false);
         }
 
         let request = stream.read_u8().await?;
-        let answer = if draining.is_cancelled() {
+        let answer = if succession.draining.is_cancelled() {
             DRAINING
         } else if request == Request::Always as u8 {
             SERVING
         } else {
             return stream.write_u8(DECLINED).await.map(|()| false);
         };
-        let send = || self.send_sockets(&stream, answer);
+        let send = || self.send_sockets(&stream, [answer, succession.port_count]);
         stream.async_io(Interest::WRITABLE, send).await?;
 
         // The stream just ends if the successor fails to start.
         Ok(stream.read_u8().await.is_ok_and(|byte| byte == TAKEN_OVER))
     }
 
-    fn send_sockets(&self, stream: &UnixStream, answer: u8) -> io::Result<usize> {
+    fn send_sockets(&self, stream: &UnixStream, data: [u8; 2]) -> io::Result<usize> {
         let sockets = [self.socket.as_fd(), self.requests.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         assert!(control.push(SendAncillaryMessage::ScmRights(&sockets)));
 
-        let data = [answer];
         let sent = rustix::net::sendmsg(
             stream,
             &[IoSlice::new(&data)],
@@ -160,6 +168,13 @@ impl Offer {
 }
 
 impl Predecessor {
+    /// Whether it still serves the port. It sends nothing after its answer, so the stream becomes
+    /// readable only when it stops or dies.
+    pub(super) fn is_serving(&self) -> bool {
+        let read = self.stream.try_read(&mut [0]);
+        !self.is_draining && read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     /// Tells the predecessor to stop.
     pub(super) async fn release(mut self) {
         // It may have stopped already.
@@ -193,7 +208,7 @@ async fn exchange(
 
     stream.write_u8(request as u8).await?;
     let receive = || receive_sockets(&stream);
-    let (answer, sockets) = stream.async_io(Interest::READABLE, receive).await?;
+    let ([answer, port_count], sockets) = stream.async_io(Interest::READABLE, receive).await?;
     if answer == DECLINED {
         return Ok(None);
     }
@@ -207,12 +222,13 @@ async fn exchange(
     let predecessor = Predecessor {
         stream,
         is_draining: answer == DRAINING,
+        port_count: port_count.into(),
     };
     Ok(Some((listener, Offer { requests, socket }, predecessor)))
 }
 
-fn receive_sockets(stream: &UnixStream) -> io::Result<(u8, Vec<OwnedFd>)> {
-    let mut answer = [0];
+fn receive_sockets(stream: &UnixStream) -> io::Result<([u8; 2], Vec<OwnedFd>)> {
+    let mut answer = [0; 2];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     rustix::net::recvmsg(
@@ -228,7 +244,7 @@ fn receive_sockets(stream: &UnixStream) -> io::Result<(u8, Vec<OwnedFd>)> {
             sockets.extend(received);
         }
     }
-    Ok((answer[0], sockets))
+    Ok((answer, sockets))
 }
 
 /// An abstract socket has no file permissions, so any local user can connect to it or take its

@@ -4,8 +4,8 @@ mod error;
 mod exposure;
 mod handover;
 mod sockets;
+mod take_over;
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::error::StartError;
-use self::handover::{HandoverError, Succession};
+use self::handover::Succession;
 use self::sockets::{BoundListeners, BoundPool, BoundPort};
 use crate::backend::Kind;
 use crate::config::Settings;
@@ -45,9 +45,6 @@ const RESERVED_FILES: usize = 32;
 const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
 /// The time that requests to the stats listener have to finish once it has closed.
 const STATS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a balancer with `--take-over` waits for its backends before it gives up.
-const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
-const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How much of a request body a client can send before the balancer has forwarded it.
 const REQUEST_WINDOW_BYTES: u32 = 64 << 10;
 /// The listeners for redirects and stats serve only plain HTTP.
@@ -96,6 +93,7 @@ impl Settings {
         let connections_max = file_budget.connection_limit(kv_serve::raise_open_files());
 
         let stop = CancellationToken::new();
+        let stop_unless_started = stop.clone().drop_guard();
         let tasks = DiscoveryTasks::new(self, addrs, resolver);
         let settings = &tasks.settings;
         let id = format!("{:016x}", rand::random::<u64>());
@@ -110,6 +108,7 @@ impl Settings {
         let succession = Succession {
             draining: CancellationToken::new(),
             replaced: CancellationToken::new(),
+            port_count: u8::try_from(bound.ports().count()).expect("at most four"),
         };
         let published_ports = published_ports(settings);
         let stats = Arc::new(Stats::new(
@@ -118,9 +117,8 @@ impl Settings {
             published_ports,
             Certificates::monitor(settings),
         ));
-        wait_until_ready_to_take_over(&bound, &stats)
-            .await
-            .inspect_err(|_| stop.cancel())?;
+        take_over::wait_until_ready(&bound, &stats).await?;
+        let stop = stop_unless_started.disarm();
 
         let builder = ReportBuilder::new(id, bound.stats.address, published_ports);
         spawn_reporter(&tasks, &stats, builder, &succession.draining);
@@ -140,51 +138,6 @@ impl Settings {
         });
         Ok(balancer)
     }
-}
-
-/// Waits until this balancer can serve in place of the one whose ports it has, if that one is still
-/// serving. A mistake in the new flags thus does not take the site down.
-async fn wait_until_ready_to_take_over(
-    bound: &BoundListeners,
-    stats: &Stats,
-) -> Result<(), StartError> {
-    let is_served = |port: &&BoundPort| {
-        port.predecessor
-            .as_ref()
-            .is_some_and(|other| !other.is_draining)
-    };
-    let Some(port) = bound.ports().find(is_served) else {
-        return Ok(());
-    };
-
-    tracing::info!("waiting for backends before taking over from the running balancer");
-    let deadline = Instant::now() + TAKE_OVER_TIMEOUT;
-    while let Some(missing) = stats.listeners().iter().find_map(missing_for_take_over) {
-        if Instant::now() >= deadline {
-            let reason = format!("this balancer has {missing} within {TAKE_OVER_TIMEOUT:?}");
-            return Err(StartError::Bind {
-                flag: port.flag,
-                addr: port.address,
-                source: io::Error::other(HandoverError::NotReady(reason)),
-            });
-        }
-        sleep(READINESS_POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-/// What keeps a listener from serving, if anything.
-fn missing_for_take_over(listener: &MonitoredListener) -> Option<&'static str> {
-    if listener.routes.is_loading() {
-        return Some("not been able to read the announcements");
-    }
-    if !listener.routes.has_default_pool() || listener.pool.usable_count() > 0 {
-        return None;
-    }
-    Some(match listener.pool.kind {
-        Kind::Node => "found no healthy storage node",
-        Kind::Web => "found no healthy web app",
-    })
 }
 
 /// Starts the discovery of a pool's backends, and creates the proxy in front of them.
@@ -359,7 +312,7 @@ impl Balancer {
         }
         if let Some(offer) = socket.offer {
             self.tasks
-                .spawn(offer.run(port.stop.clone(), self.succession.clone()));
+                .spawn(offer.run(port.clone(), self.succession.clone()));
         }
         socket.listener
     }

@@ -72,7 +72,10 @@ impl Cache {
     ) -> Option<CacheSlot<'a>> {
         let request = lookup.request;
         let is_write = !request.method.is_safe();
-        let is_read = matches!(request.method, Method::GET | Method::HEAD) && !has_body;
+        // A login on a connection stands for credentials in every request.
+        let has_login = lookup.client_info.login_owner(request).is_some();
+        let is_read =
+            matches!(request.method, Method::GET | Method::HEAD) && !has_body && !has_login;
         if !is_write && !is_read {
             return None;
         }

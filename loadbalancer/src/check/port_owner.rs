@@ -6,7 +6,8 @@
 //! one of these shows that it is still the instance's:
 //!
 //! - The health check's response names the service in `Quorate-Service`.
-//! - The announcement's lease is renewed, so its announcer is alive.
+//! - The announcement's lease is renewed, so its announcer is alive, and the response does not name
+//!   another service than before.
 //! - The address is announced again.
 //!
 //! An address without a lease is configuration, like `--web-seed`, and is never in doubt.
@@ -32,8 +33,8 @@ pub(crate) struct PortOwnerCheck {
 impl PortOwnerCheck {
     /// Follows the health checks of the instance. Notifies `backend_changed` when a doubt ends.
     pub(crate) async fn run(self, mut results: CheckResults, backend_changed: Arc<Notify>) {
-        // What the last response said in `Quorate-Service`; `None` before the first response.
-        let mut last_service = None;
+        // What `Quorate-Service` said while the port was not in doubt; `None` before a response.
+        let mut known_name = None;
         let mut renewal = None;
 
         while results.changed().await.is_ok() {
@@ -49,9 +50,17 @@ impl PortOwnerCheck {
             }
 
             // A port can change hands between two checks, without a refused connection.
-            let previous_service = last_service.replace(check.service.clone());
-            if previous_service.is_some_and(|previous| previous != check.service) {
+            let has_new_name =
+                *known_name.get_or_insert_with(|| check.service.clone()) != check.service;
+            let names_other_service = check
+                .service
+                .as_ref()
+                .is_some_and(|name| *name != self.instance.service);
+            if has_new_name && (names_other_service || self.backend.port_doubted_at().is_none()) {
                 self.backend.doubt_port(check.started_at());
+            }
+            if has_new_name && names_other_service {
+                continue;
             }
 
             if let Some(doubted_at) = self.backend.port_doubted_at()
@@ -59,6 +68,7 @@ impl PortOwnerCheck {
             {
                 self.backend.confirm_port(proven_at);
                 renewal = None;
+                known_name = Some(check.service);
                 backend_changed.notify_one();
             }
         }

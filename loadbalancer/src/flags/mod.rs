@@ -72,7 +72,7 @@ impl AllFlags {
     ///
     /// # Errors
     /// If a file, a password or a listening address cannot be used; the error names the flag.
-    pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+    pub fn run(self, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
             // Only a balancer that runs here can exit when it is replaced.
             let handover = if self.take_over {
@@ -83,7 +83,12 @@ impl AllFlags {
             let mut settings = self.into_settings()?;
             settings.newer.handover = handover;
 
-            let balancer = settings.start(Arc::new(SystemResolver)).await?;
+            // A balancer that is stopped before it has taken over leaves the other one running.
+            let balancer = tokio::select! {
+                biased;
+                () = &mut shutdown => return Ok(()),
+                started = settings.start(Arc::new(SystemResolver)) => started?,
+            };
             balancer.run_until(shutdown).await;
             Ok(())
         })

@@ -43,6 +43,23 @@ async fn only_the_client_that_has_logged_in_gets_its_connection() {
 }
 
 #[tokio::test]
+async fn a_page_for_a_client_that_has_logged_in_is_not_cached() {
+    let mut scripted = ScriptedBackend::new().await;
+    let (mut user, mut logged_in) = scripted.send_and_accept(&login_request("NTLM")).await;
+    respond(&mut user, &mut logged_in).await;
+
+    user.send(GET).await;
+    logged_in.read_until("||").await;
+    logged_in
+        .send("HTTP/1.1 200 OK|cache-control: s-maxage=60|content-length: 5||inbox")
+        .await;
+    user.read_until("inbox").await;
+
+    let (mut visitor, mut anonymous) = scripted.send_and_accept(GET).await;
+    respond(&mut visitor, &mut anonymous).await;
+}
+
+#[tokio::test]
 async fn clients_of_a_trusted_proxy_share_no_login() {
     let mut options = loadbalancer::Options::default();
     options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];

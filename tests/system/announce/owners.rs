@@ -105,6 +105,50 @@ async fn a_server_that_restarts_is_used_again_while_its_announcer_lives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_names_another_service_gets_no_requests_although_the_announcer_lives() {
+    let Some(fixture) = AnnounceFixture::start(1).await else {
+        return;
+    };
+    let (_balancer, web_port) = fixture.start_balancer();
+    let port = reserve_ports(1);
+    let start_server = |service| {
+        fixture.spawn_script(
+            service,
+            &format!("port={port}; SERVICE={service} exec {SERVER}"),
+        )
+    };
+    let mut server = start_server("app");
+    let _announcer = fixture.announce_at("app", port, "--path /app");
+    wait_for_all_instances(web_port, "/app", &[port]).await;
+
+    kill_and_notice(&mut server, web_port, "/app").await;
+    let mut other = start_server("other");
+
+    // Twelve checks take as long as three renewals of the lease.
+    let stats_port = web_port + 2;
+    let check_count = async || {
+        let stats: serde_json::Value =
+            serde_json::from_str(&get(stats_port, "/stats.json").await.unwrap()).unwrap();
+        let pools = stats["pools"].as_array().unwrap();
+        let pool = pools.iter().find(|pool| pool["route"].is_string()).unwrap();
+        let count = |field: &str| pool["backends"][0][field].as_u64().unwrap();
+        count("checks") - count("checks_failed")
+    };
+    let enough = check_count().await + 12;
+    eventually("checks of the other server", || async {
+        assert_eq!(status(web_port, "/app").await, 503);
+        (check_count().await >= enough)
+            .then_some(())
+            .ok_or(String::new())
+    })
+    .await;
+
+    other.kill();
+    server.start_or_restart();
+    wait_for_all_instances(web_port, "/app", &[port]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_path_stays_with_its_service_through_a_deploy_for_a_balancer_that_starts_later() {
     let Some(fixture) = AnnounceFixture::start(1).await else {
         return;

@@ -2,6 +2,7 @@
 
 It responds with its port. A test controls it through files in the working directory: /slow waits
 until `finish` exists, and /ready fails until `ready` exists. /stalled never sends its body.
+The variable SERVICE sets the header Quorate-Service.
 """
 
 import os
@@ -24,6 +25,8 @@ class Handler(BaseHTTPRequestHandler):
         body = sys.argv[1].encode()
         self.send_response(200 if is_ready else 503)
         self.send_header("Content-Length", str(len(body)))
+        if service := os.environ.get("SERVICE"):
+            self.send_header("Quorate-Service", service)
         self.end_headers()
         if self.path != "/stalled":
             self.wfile.write(body)
