@@ -37,6 +37,8 @@ pub(crate) enum Feature {
     BulkRevocation,
     /// A write ends the implicit leases that it takes from their keys.
     EndingLeases,
+    /// The cluster's configuration says that long leases need no restart in the next term.
+    LeaseCheckpoints,
 }
 
 impl Feature {
@@ -49,7 +51,7 @@ impl Feature {
             | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
             Feature::TokenSalt | Feature::PrefixQuotas | Feature::BulkRevocation => 4,
-            Feature::EndingLeases => 5,
+            Feature::EndingLeases | Feature::LeaseCheckpoints => 5,
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A new leader does not know the renewals that the previous one kept in memory, and while there is
 //! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
-//! its quorum, first restarts all leases with their full TTL, as in etcd.
+//! its quorum, first restarts the leases with their full TTL, as in etcd. Long leases keep their
+//! remaining time.
 //!
 //! A put with a TTL gets an implicit lease, which the next write of the key ends. A cluster that
 //! stays compatible with release 0.1.5 cannot use such writes. There, the next put with a TTL
@@ -16,12 +17,17 @@ use kv_core::{
     Caller, Command, LeaseExpire, LeaseRenew,
     internals::{LogCommand, lease_grants},
 };
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
-use super::{keeper::LeaseKeeper, ledger::ExpiryScan};
+use super::{
+    checkpoint::LeaseCheckpointer,
+    keeper::LeaseKeeper,
+    ledger::{ExpiryScan, is_long},
+};
 use crate::{
-    cluster::leader_transfer::LeaderTransfer, consensus::write::propose::Proposer,
-    format::protocol::Feature,
+    cluster::leader_transfer::LeaderTransfer,
+    consensus::write::propose::Proposer,
+    format::{protocol::Feature, types::AppliedClusterConfig},
 };
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the
@@ -54,15 +60,23 @@ pub(crate) struct LeaseExpirer {
     pub(crate) keeper: LeaseKeeper,
     pub(crate) proposer: Proposer,
     pub(crate) leader_transfer: LeaderTransfer,
+    pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
 }
 
 impl LeaseExpirer {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
+        let checkpointer = LeaseCheckpointer {
+            keeper: self.keeper.clone(),
+            proposer: self.proposer.clone(),
+            cluster_config: self.cluster_config.clone(),
+        };
+
         tokio::select! {
             biased;
             () = Box::pin(self.run_expiry()) => {}
             () = Box::pin(self.run_replaced_lease_revocation()) => {}
+            () = Box::pin(checkpointer.run()) => {}
         }
     }
 
@@ -156,7 +170,10 @@ impl LeaseExpirer {
         // restarted with their full TTL.
         let is_standby = keeper.store.with_state(|state| state.source().is_some());
         if is_standby {
-            self.require_lease_restart(term);
+            keeper.with_ledger(term, |ledger, _, _| {
+                ledger.has_restarted_leases = false;
+                ledger.are_long_deadlines_exact = Some(false);
+            });
             return Some(CHECK_INTERVAL);
         }
 
@@ -175,7 +192,7 @@ impl LeaseExpirer {
         // There is no scan until this node has applied an entry of its term, and has restarted the
         // leases.
         let Some((scan, now_ms, should_advance_clock)) = scan.flatten() else {
-            self.restart_all_leases(term).await?;
+            self.restart_leases(term).await?;
             return Some(Duration::ZERO);
         };
 
@@ -207,14 +224,15 @@ impl LeaseExpirer {
         Some(Duration::ZERO)
     }
 
-    /// Makes the next check restart all leases before it expires any.
+    /// Makes the next check restart the leases before it expires any.
     fn require_lease_restart(&self, term: u64) {
         self.keeper
             .with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
     }
 
-    /// Restarts all leases with their full TTL. Returns `None` after a failure.
-    async fn restart_all_leases(&self, term: u64) -> Option<()> {
+    /// Restarts all leases with their full TTL, except for long ones whose replicated deadlines are
+    /// exact. Returns `None` after a failure.
+    async fn restart_leases(&self, term: u64) -> Option<()> {
         // Without the barrier, the list could lack a lease of an earlier term.
         self.keeper
             .read_index
@@ -222,9 +240,14 @@ impl LeaseExpirer {
             .await
             .ok()?;
 
-        let ids: Vec<i64> = self
-            .keeper
-            .with_ledger(term, |_, state, _| state.leases().collect())?;
+        let previous_term = self.keeper.clock.term_before(term)?;
+        let has_checkpoint =
+            self.cluster_config.borrow().lease_checkpoint_term == Some(previous_term);
+        let ids: Vec<i64> = self.keeper.with_ledger(term, |ledger, state, _| {
+            let keeps_long = ledger.are_long_deadlines_exact.unwrap_or(has_checkpoint);
+            let is_kept = |id: &i64| keeps_long && state.lease(*id).is_some_and(is_long);
+            state.leases().filter(|id| !is_kept(id)).collect()
+        })?;
         for ids in ids.chunks(RENEWALS_MAX) {
             let ids = ids.to_vec();
             self.propose(
@@ -238,7 +261,7 @@ impl LeaseExpirer {
         }
 
         self.keeper
-            .with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = true)
+            .with_ledger(term, |ledger, _, now_ms| ledger.finish_restart(now_ms))
     }
 
     /// Proposes the expiry of leases. Without IDs, the command only advances the replicated clock.

@@ -1,18 +1,34 @@
 //! The leader's in-memory record of lease renewals and pending expiries. Has no I/O and no clock.
 //!
-//! A new leader *restarts* all leases: it gives each its full TTL again.
+//! A new leader *restarts* leases: it gives each its full TTL again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::{LeaseTerm as LeaseTiming, State};
+
+/// A lease with a longer TTL is *long*. It is renewed through the log, and survives a change of the
+/// leader with its remaining time.
+const SHORT_TTL_MAX_S: i64 = 3600;
+/// After an election or the loss of the quorum, a long lease lasts at least this long, because its
+/// client could not renew it meanwhile.
+const LONG_LEASE_GRACE_MS: u64 = 5 * 60 * 1000;
+
+pub(super) fn is_long(lease: LeaseTiming) -> bool {
+    lease.ttl_s > SHORT_TTL_MAX_S
+}
 
 /// The renewals and the pending expiries of one term. They mean nothing in the next: other leaders
 /// may have set the cluster clock back meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct LeaseLedger {
     term: u64,
-    /// Whether all leases were restarted since this node last gained its quorum.
+    /// Whether the leases were restarted since this node last gained its quorum.
     pub(super) has_restarted_leases: bool,
+    /// Whether the replicated deadlines of long leases include all their renewals. `None` until
+    /// this term's first restart, which has to find that out.
+    pub(super) are_long_deadlines_exact: Option<bool>,
+    /// No long lease ends before this time.
+    long_lease_grace_until_ms: u64,
     /// When each lease was last renewed. Storing a deadline instead would be wrong: a later,
     /// shorter lease with the same ID would inherit it.
     renewed_at_ms: BTreeMap<i64, u64>,
@@ -42,9 +58,16 @@ impl LeaseLedger {
         (term == self.term).then_some(self)
     }
 
+    /// Notes that the leases have been restarted, except for long ones with an exact deadline.
+    pub(super) fn finish_restart(&mut self, now_ms: u64) {
+        self.has_restarted_leases = true;
+        self.are_long_deadlines_exact = Some(true);
+        self.long_lease_grace_until_ms = now_ms.saturating_add(LONG_LEASE_GRACE_MS);
+    }
+
     /// Renews a lease and returns its TTL in seconds, or 0 if there is no such lease. `None` if the
-    /// lease is expiring: the renewal must then go through the log, which orders it with the
-    /// expiry.
+    /// renewal must go through the log: the lease is long, or it is expiring, and the log orders
+    /// the renewal with the expiry.
     pub(super) fn renew(&mut self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
         let Some(lease) = state.lease(id) else {
             return Some(0);
@@ -57,7 +80,7 @@ impl LeaseLedger {
 
         let renewed_ms = self.renewed_at_ms.entry(id).or_default();
         *renewed_ms = now_ms.max(*renewed_ms);
-        Some(lease.ttl_s.unsigned_abs())
+        (!is_long(lease)).then_some(lease.ttl_s.unsigned_abs())
     }
 
     /// The time that a lease has left, if it exists.
@@ -135,7 +158,12 @@ impl LeaseLedger {
     fn deadline_ms(&self, id: i64, lease: LeaseTiming) -> u64 {
         let renewed = self.renewed_at_ms.get(&id);
         let deadline_ms = renewed.map_or(0, |at_ms| at_ms.saturating_add(ttl_ms(lease)));
-        deadline_ms.max(lease.expires_at_ms)
+        let grace_until_ms = if is_long(lease) {
+            self.long_lease_grace_until_ms
+        } else {
+            0
+        };
+        deadline_ms.max(lease.expires_at_ms).max(grace_until_ms)
     }
 }
 

@@ -7,11 +7,13 @@
 //! | `route` | forwards renewals and TTL queries to the leader |
 //! | `keeper` | answers those requests on the leader |
 //! | `ledger` | the leader's in-memory record of renewals |
-//! | `expire` | restarts all leases in a new term, and ends those whose time is up |
+//! | `expire` | restarts leases in a new term, and ends those whose time is up |
+//! | `checkpoint` | replicates the remaining time of long leases |
 //!
-//! Grants, revocations and expiries go through the log. Renewals do not: the leader keeps them in
-//! memory, so leases that are kept alive write nothing. The deadline in the replicated state is
-//! therefore only a lower bound, and only the leader knows how long a lease has left.
+//! Grants, revocations and expiries go through the log. Renewals of short leases do not: the leader
+//! keeps them in memory, so leases that are kept alive write nothing. The deadline in the
+//! replicated state is therefore only a lower bound, and only the leader knows how long a lease has
+//! left.
 //!
 //! # Why no lease ends early
 //!
@@ -38,6 +40,18 @@
 //! under its ID has a new replicated deadline, which protects it from an expiry that was meant for
 //! its predecessor.
 //!
+//! # Long leases
+//!
+//! With a restart in every term, a lease would never end if leaders changed more often than its
+//! TTL. A *long* lease, whose TTL is above an hour, is therefore renewed through the log, which
+//! makes its replicated deadline exact. A new leader can leave that deadline as it is, provided
+//! that no earlier leader has renewed the lease in memory, as those of earlier releases do.
+//!
+//! A leader vouches for that by writing its term into the cluster's configuration, once it has
+//! restarted the long leases or has found that it need not. The next leader skips their restart
+//! only if the last term before its own is that term. A term without a committed entry does not
+//! count, because its leader has passed no read barrier, and so has acknowledged no renewal.
+//!
 //! # Mixed releases
 //!
 //! Nodes before release 0.1.2 treat the replicated deadline as the real one: they report it to
@@ -46,6 +60,7 @@
 //! ([`super::releases`]). Renewals in memory and in the log can be mixed freely, because the later
 //! deadline counts.
 
+mod checkpoint;
 pub(crate) mod expire;
 pub(crate) mod keeper;
 mod ledger;

@@ -16,8 +16,9 @@ use crate::format::FormatError;
 /// The lineage of a cluster, and its archive, encryption and standby settings. It is replicated
 /// beside the membership, as JSON.
 ///
-/// A cluster gets one when it first has an archive, encryption, a standby, a source or a token
-/// salt. Release 0.1.2 cannot open a store that has one, so other clusters can still go back to it.
+/// A cluster gets one when it first has an archive, encryption, a standby, a source, a token
+/// salt or a long lease. Release 0.1.2 cannot open a store that has one, so other clusters can
+/// still go back to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterConfig {
@@ -64,6 +65,10 @@ pub(crate) struct ClusterConfig {
     /// `node::token_salt`). It must not leave the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_salt: Option<Secret>,
+    /// A term in which the replicated deadlines of long leases are exact, see `cluster::lease`. Any
+    /// other amendment clears it, because that may change the cluster's role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_checkpoint_term: Option<u64>,
 }
 
 /// A committed entry in the log of a standby's source.

@@ -436,6 +436,7 @@ impl Running {
             keeper: inner.lease_route.keeper().clone(),
             proposer: inner.proposer.clone(),
             leader_transfer: inner.leader_transfer.clone(),
+            cluster_config: inner.cluster_config.clone(),
         };
         tasks::spawn(node, "lease-expiry", expiry.run());
         tasks::spawn(

@@ -13,22 +13,22 @@ use super::{
 
 const TTL_S: i64 = 60;
 const TTL: Duration = Duration::from_secs(TTL_S.unsigned_abs());
-const LEASE_ID: i64 = 7;
+pub(super) const LEASE_ID: i64 = 7;
 
 /// Three nodes. Their leases expire by a clock that only the script advances, so that remaining
 /// times are exact.
-struct Fixture {
-    cluster: TestCluster,
-    nodes: Vec<RunningNode>,
+pub(super) struct Fixture {
+    pub cluster: TestCluster,
+    pub nodes: Vec<RunningNode>,
     clock: Arc<Mutex<Duration>>,
 }
 
 impl Fixture {
-    async fn start(world: &World) -> Fixture {
+    pub(super) async fn start(world: &World) -> Fixture {
         Fixture::start_with_flags(world, "").await
     }
 
-    async fn start_with_flags(world: &World, flags: &str) -> Fixture {
+    pub(super) async fn start_with_flags(world: &World, flags: &str) -> Fixture {
         let clock = Arc::new(Mutex::new(Duration::ZERO));
         let clock_for_nodes = clock.clone();
         let now = Arc::new(move || *clock_for_nodes.lock());
@@ -44,25 +44,25 @@ impl Fixture {
         }
     }
 
-    fn advance_clock(&self, by: Duration) {
+    pub(super) fn advance_clock(&self, by: Duration) {
         *self.clock.lock() += by;
     }
 
-    fn cut_all_peer_links(&self) {
+    pub(super) fn cut_all_peer_links(&self) {
         self.cluster.cut(|_from, _to| true);
     }
 
-    fn holds_on_all_nodes(&self, condition: impl Fn(&RunningNode) -> bool) -> bool {
+    pub(super) fn holds_on_all_nodes(&self, condition: impl Fn(&RunningNode) -> bool) -> bool {
         self.nodes.iter().all(condition)
     }
 
-    async fn leader(&self) -> &RunningNode {
+    pub(super) async fn leader(&self) -> &RunningNode {
         &self.nodes[wait_for_leader(&self.nodes).await]
     }
 
     /// Waits until all members know which release of Quorate the others run, and have the same log.
     /// Returns the Raft term and the last index.
-    async fn wait_until_settled(&self) -> (u64, u64) {
+    pub(super) async fn wait_until_settled(&self) -> (u64, u64) {
         let log_end =
             |server: &RunningNode| (server.node.term(), server.node.status().last_log_index);
         wait_until("the cluster has settled", || {
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     /// Kills the leader, and waits until the other nodes follow a new one.
-    async fn kill_leader(&mut self) {
+    pub(super) async fn kill_leader(&mut self) {
         let leader = wait_for_leader(&self.nodes).await;
         self.nodes.remove(leader).kill().await;
         let leader = self.leader().await.id();
@@ -87,7 +87,7 @@ impl Fixture {
 }
 
 impl RunningNode {
-    async fn grant_lease(&self, id: i64, ttl_s: i64) {
+    pub(super) async fn grant_lease(&self, id: i64, ttl_s: i64) {
         // The leader fills in the time.
         let now_ms = 0;
         self.execute(Command::LeaseGrant(LeaseGrant { id, ttl_s, now_ms }))
@@ -95,18 +95,18 @@ impl RunningNode {
     }
 
     /// Renews a lease, and returns its TTL in seconds.
-    async fn renew_lease(&self, id: i64) -> i64 {
+    pub(super) async fn renew_lease(&self, id: i64) -> i64 {
         self.node.renew_lease(id).await.unwrap()
     }
 
     /// The remaining time of a lease, as this node reports it to clients.
-    async fn remaining_ttl(&self, id: i64) -> Option<Duration> {
+    pub(super) async fn remaining_ttl(&self, id: i64) -> Option<Duration> {
         let remaining_ms = self.node.leases_left_ms(&[id]).await.unwrap();
         remaining_ms[0].map(Duration::from_millis)
     }
 
     /// The TTL and expiry of a lease, and its remaining time, according to the replicated state.
-    fn stored_lease(&self, id: i64) -> Option<(LeaseTerm, Duration)> {
+    pub(super) fn stored_lease(&self, id: i64) -> Option<(LeaseTerm, Duration)> {
         let now_ms = self.node.clock_ms();
         let lease = self.node.store().with_state(|state| state.lease(id))?;
         let remaining_ms = lease.expires_at_ms.saturating_sub(now_ms);

@@ -16,6 +16,7 @@ mod duplicates;
 mod last_copies;
 mod leader_transfer;
 mod leases;
+mod long_leases;
 mod lost_quorum;
 mod membership;
 mod own_writes;

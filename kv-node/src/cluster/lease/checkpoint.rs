@@ -1,0 +1,110 @@
+//! Keeps the remaining time of long leases in the replicated state, so that they end although the
+//! leader changes more often than their TTL. [`super`] explains why that is safe.
+
+use std::time::Duration;
+
+use kv_core::{Caller, Command, LeaseExpire, internals::LogCommand};
+use tokio::{sync::watch, time::Instant};
+
+use super::{keeper::LeaseKeeper, ledger::is_long};
+use crate::{
+    consensus::write::propose::Proposer,
+    format::{protocol::Feature, types::AppliedClusterConfig},
+};
+
+/// The time between two checkpoints, as in etcd. A restart of all members can prolong a lease by
+/// this much, besides the time for which they were down.
+const CHECKPOINT_INTERVAL_MS: u64 = 5 * 60 * 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Writes checkpoints while this node leads and there are long leases.
+pub(super) struct LeaseCheckpointer {
+    pub(super) keeper: LeaseKeeper,
+    pub(super) proposer: Proposer,
+    pub(super) cluster_config: watch::Receiver<AppliedClusterConfig>,
+}
+
+impl LeaseCheckpointer {
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) {
+        // The term and the cluster time of the last checkpoint.
+        let mut last = None;
+        loop {
+            self.keeper.leadership.timer().sleep(POLL_INTERVAL).await;
+            let Some((term, now_ms)) = self.leading_term_and_time() else {
+                continue;
+            };
+
+            let is_due = last.is_none_or(|(last_term, last_ms)| {
+                last_term != term || now_ms >= last_ms + CHECKPOINT_INTERVAL_MS
+            });
+            if is_due && self.checkpoint(term).await.is_some() {
+                last = Some((term, now_ms));
+            }
+        }
+    }
+
+    /// `None` unless this node leads, and the replicated deadlines of long leases are exact.
+    fn leading_term_and_time(&self) -> Option<(u64, u64)> {
+        let term = self.keeper.leadership.leading_term()?;
+        if !self
+            .keeper
+            .releases
+            .all_members_support(Feature::LeaseCheckpoints)
+        {
+            return None;
+        }
+
+        self.keeper.with_ledger(term, |ledger, state, now_ms| {
+            let is_primary = state.source().is_none();
+            (is_primary && ledger.has_restarted_leases).then_some((term, now_ms))
+        })?
+    }
+
+    /// Returns `None` after a failure.
+    async fn checkpoint(&self, term: u64) -> Option<()> {
+        // Read before the check for a standby, so that the amendment fails if the role changes.
+        let config = self.cluster_config.borrow().clone();
+        let has_long_leases = self.keeper.store.with_state(|state| {
+            let mut leases = state.leases().filter_map(|id| state.lease(id));
+            state.source().is_none() && leases.any(is_long)
+        });
+        if !has_long_leases {
+            return Some(());
+        }
+
+        if config.lease_checkpoint_term != Some(term) {
+            let amendment =
+                config.prepare_amendment(|config| config.lease_checkpoint_term = Some(term));
+            let amendment = LogCommand::Amend(amendment);
+            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+            let outcome = self
+                .proposer
+                .propose_as_leader(&amendment, term, deadline)
+                .await;
+            outcome.ok()?.result.ok()?;
+        }
+        self.advance_replicated_clock(term).await
+    }
+
+    /// The deadlines are times of the cluster clock, so advancing that updates all leases at once.
+    /// An expiry without IDs does nothing else.
+    async fn advance_replicated_clock(&self, term: u64) -> Option<()> {
+        let command = Command::LeaseExpire(LeaseExpire {
+            ids: Vec::new(),
+            // The proposer sets the time.
+            now_ms: 0,
+        });
+        let client_address = String::new();
+        let command = self
+            .proposer
+            .with_origin(command, Caller::Node, client_address);
+
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let result = self
+            .proposer
+            .stamp_and_propose_as_leader(command, term, deadline);
+        result.await.ok()
+    }
+}
