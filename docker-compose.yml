@@ -55,6 +55,8 @@ services:
     <<: *quorate
     environment:
       USE_CONTAINER_NAME: "true"
+      # Discards the oldest history before the store fills up. Unlike the flag, the variable lets an earlier release start.
+      QUORATE_COMPACT_WHEN_FULL: ${QUORATE_COMPACT_WHEN_FULL:-true}
     # All replicas have the same command. Each derives its name and addresses from its container, and `kv-node` resolves
     # to all replicas. A replica cannot know whether it is stopped temporarily or scaled away. Therefore it leaves the
     # cluster when it stops, unless too few voters would remain, and joins again when it is restarted.

@@ -30,6 +30,8 @@ services:
 
   node:
     <<: *common
+    environment:
+      QUORATE_COMPACT_WHEN_FULL: "true"
     command:
       - quorate
       - node

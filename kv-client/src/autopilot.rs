@@ -8,6 +8,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use kv_proto::copies::Copies;
+use kv_proto::internals::KeptHistory;
 use kv_proto::internals::balancers::BalancerStatus;
 use kv_proto::{
     cluster::{Cluster, Next},
@@ -160,6 +161,8 @@ pub struct ClusterReport {
     pub findings: Vec<Finding>,
     /// The balancers that report to the cluster, and their problems.
     pub balancers: BalancerStatus,
+    /// How far back the history reaches. Releases before 0.1.6 do not report it.
+    pub kept_history: Option<KeptHistory>,
 }
 
 impl ClusterReport {
@@ -238,6 +241,7 @@ async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
         problems: Vec<Finding>,
         /// The same findings with the names of prefixes and clients. Only root receives them.
         detailed_problems: Option<Vec<Finding>>,
+        kept_history: Option<KeptHistory>,
     }
 
     let json = get_text(channel, "v1/cluster").await?;
@@ -255,6 +259,7 @@ async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
         copies: decode_json(&json)?,
         findings,
         balancers: decode_json(&json)?,
+        kept_history: diagnosis.kept_history,
     })
 }
 

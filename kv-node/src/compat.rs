@@ -113,6 +113,7 @@ impl From<Config> for Settings {
             browsers: config.browsers,
             leader_priority: DEFAULT_PRIORITY,
             ipv4_only: false,
+            compacts_when_full: false,
             etcd_version: EtcdVersion::default(),
             wal_dir: None,
             audit: None,
@@ -190,6 +191,7 @@ impl Args {
             self.copies.first_given_flag(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
             self.ipv4_only.then_some("--ipv4-only"),
+            self.compact_when_full.then_some("--compact-when-full"),
             (self.etcd_version != EtcdVersion::default()).then_some("--etcd-version"),
             self.compatibility.release().map(|_| "--compatible-with"),
         ];

@@ -248,6 +248,7 @@ fn node_spec(ports: &Ports, index: usize, data_dir: &Path, certs: Option<&Certs>
 
     let mut args = vec!["node".to_owned()];
     args.extend(flags.arguments());
+    args.push("--compact-when-full".to_owned());
     if let Some(certs) = certs {
         args.extend(certs.node_flags());
     }

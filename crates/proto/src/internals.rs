@@ -4,6 +4,7 @@ pub mod balancers;
 mod error_code;
 mod error_metadata;
 pub mod hold;
+mod kept_history;
 pub mod lease_prune;
 pub mod messages;
 pub mod quotas;
@@ -28,3 +29,5 @@ use crate::codec::AppendedFields;
 /// An empty `downgradeInfo`, field 13 of `StatusResponse`: its tag with the length-delimited wire
 /// type (2), and a length of 0.
 pub const EMPTY_DOWNGRADE_INFO: AppendedFields = AppendedFields(&[13 << 3 | 2, 0]);
+
+pub use kept_history::KeptHistory;

@@ -24,6 +24,7 @@
 #[macro_use]
 mod planted;
 
+mod age;
 mod apply;
 mod authors;
 mod block;

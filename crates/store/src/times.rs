@@ -3,7 +3,7 @@
 //! A `ClockStep` is a point at which the recorded times go backwards. `LiveGeneration` is the open
 //! store: its state, its storage engine, and the queue of writes to that engine.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, time::Duration};
 
 use kv_core::{
     Authorship,
@@ -11,7 +11,7 @@ use kv_core::{
 };
 
 use crate::{
-    Store, authors::scan_groups, error::StoreFault, live::LiveGeneration, skipped::end_of_skip,
+    Store, age, authors::scan_groups, error::StoreFault, live::LiveGeneration, skipped::end_of_skip,
 };
 
 /// The revisions immediately before and after a point in time.
@@ -141,6 +141,34 @@ impl TimeResolver {
         let mut steps = self.clock_steps.clone();
         steps.observe_reader_clock(newest, now_ms);
         Ok(steps)
+    }
+
+    /// A revision that is at least `period` old, even if a clock has stepped in either direction.
+    /// `None` if no revision is known to be.
+    ///
+    /// # Errors
+    /// As [`Store::authors`].
+    pub fn revision_older_than(
+        &mut self,
+        store: &Store,
+        period: Duration,
+        now_ms: u64,
+    ) -> Result<Option<i64>, StoreFault> {
+        let clock = self.clock_steps(store, now_ms)?;
+        let time_ms = |authorship: &Authorship| {
+            clock.monotonic_time_ms((authorship.revision, authorship.unix_ms), now_ms)
+        };
+
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        age::revision_older_than(period_ms, now_ms, |until_ms| {
+            let Some(revision) = store.bisect(|found| time_ms(found) <= until_ms)?.current else {
+                return Ok(None);
+            };
+            let last = store.first_author(revision..=revision)?;
+            // A compaction during the search can leave a later revision as its result.
+            let last = last.map(|last| (revision, time_ms(&last)));
+            Ok(last.filter(|(_, time_ms)| *time_ms <= until_ms))
+        })
     }
 
     /// Like [`Store::around`], but allows for clock steps. The inner error means that a step makes

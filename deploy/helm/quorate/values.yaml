@@ -32,7 +32,9 @@ image:
 # Storage nodes. Up to five vote. 0 stops them, and keeps their volumes.
 replicaCount: 3
 logLevel: info
-# periodic or revision, and how much history to keep. Default: all.
+# Discards the oldest history before the store fills up, but never the last day. A retention below replaces this.
+compactWhenFull: true
+# periodic or revision, and how much history to keep.
 autoCompactionMode: ""
 autoCompactionRetention: ""
 initialClusterToken: ""

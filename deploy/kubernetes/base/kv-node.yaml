@@ -74,6 +74,7 @@ spec:
             - {name: QUORATE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: QUORATE_JOIN, value: kv-node}
             - {name: QUORATE_BOOTSTRAP_EXPECT, value: "3"}
+            - {name: QUORATE_COMPACT_WHEN_FULL, value: "true"}
             - {name: QUORATE_DATA_DIR, value: /var/lib/quorate}
             # A member that was removed, such as by scaling down, can then join again with its old volume.
             - {name: QUORATE_SHARED_DATA_DIR, value: "true"}

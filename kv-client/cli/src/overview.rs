@@ -20,7 +20,8 @@ use kv_proto::{
     cluster::{Cluster, Member, Problem},
     copies::{Archive, Copies},
     internals::{
-        NodeReport, StandbyStatus, balancers::BalancerStatus, format_duration_ms, health_label,
+        KeptHistory, NodeReport, StandbyStatus, balancers::BalancerStatus, format_duration_ms,
+        health_label,
     },
 };
 use serde_json::json;
@@ -131,6 +132,7 @@ impl Session {
             copies,
             mut findings,
             balancers,
+            kept_history,
         } = report;
         // In a fork, groups of members have conflicting committed logs.
         let is_forked = findings
@@ -156,7 +158,13 @@ impl Session {
         let endpoint_findings = unexplained_endpoint_findings(&cluster, endpoint_faults.unusable);
         let check_exit = exit_code_for_check(&cluster, findings.iter().chain(&endpoint_findings));
         match format {
-            WriteOut::Json => print(format_json(&cluster, &copies, &balancers, &findings))?,
+            WriteOut::Json => print(format_json(
+                &cluster,
+                &copies,
+                &balancers,
+                kept_history,
+                &findings,
+            ))?,
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(endpoint_findings);
@@ -169,7 +177,7 @@ impl Session {
                 }
                 print(
                     format_report(&escape_report(&cluster), &findings)
-                        + &format_archive_and_standby(&copies)
+                        + &format_history_and_copies(kept_history, &copies)
                         + &format_balancers(&balancers.balancers),
                 )?
             }
@@ -261,6 +269,7 @@ fn format_json(
     cluster: &Cluster,
     copies: &Copies,
     balancers: &BalancerStatus,
+    kept_history: Option<KeptHistory>,
     findings: &[Finding],
 ) -> String {
     let mut report = json!(cluster);
@@ -270,13 +279,17 @@ fn format_json(
         }
     }
 
+    if let Some(history) = kept_history {
+        report["kept_history"] = json!(history);
+    }
     report["problems"] = json!(findings);
     escape_json_controls(&format!("{report}\n"))
 }
 
-/// A line each for the archive and the standby, if there are any.
-fn format_archive_and_standby(copies: &Copies) -> String {
+/// A line each for the history, the archive and the standby, if there are any.
+fn format_history_and_copies(history: Option<KeptHistory>, copies: &Copies) -> String {
     let descriptions = [
+        ("History", history.as_ref().map(KeptHistory::in_words)),
         ("Archive", copies.archive.as_ref().map(Archive::in_words)),
         (
             "Standby",

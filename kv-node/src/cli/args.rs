@@ -210,6 +210,10 @@ pub struct Args {
         default_value = "0"
     )]
     pub auto_compaction_retention: String,
+    /// Keep as much history as fits: discard the oldest while the store uses 75% of its quota, but
+    /// never the last day. It has no effect with --auto-compaction-retention
+    #[arg(long, env = "QUORATE_COMPACT_WHEN_FULL")]
+    pub(crate) compact_when_full: bool,
     /// Existing directory where the leader regularly saves a backup, preferably one that all
     /// members share
     #[arg(long, env = "QUORATE_BACKUP_DIR", value_name = "DIR")]

@@ -86,7 +86,7 @@ const IGNORED_PEER_TIMEOUT: ValuePolicy =
 const IGNORED_CLIENT_CERT: ValuePolicy =
     ValuePolicy::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
 const IGNORED_LEASE_CHECKPOINT: ValuePolicy = ValuePolicy::NoEffect(
-    "a new leader restarts all leases with their full TTL, so a lease does not expire while leaders change more often than that",
+    "leases with a TTL above one hour always keep their remaining time when the leader changes",
 );
 const IGNORED_SAN_VERIFICATION: ValuePolicy = ValuePolicy::NoEffect(
     "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
@@ -321,7 +321,7 @@ pub const FLAGS: &[EtcdFlag] = &[
         "feature-gates",
         EMPTY,
         ValuePolicy::NoEffect(
-            "use --initial-corrupt-check and --corrupt-check-time for checks of the data; there are no lease checkpoints, so a new leader restarts all leases with their full TTL",
+            "use --initial-corrupt-check and --corrupt-check-time for checks of the data; leases with a TTL above one hour always have checkpoints",
         ),
     ),
     flag(

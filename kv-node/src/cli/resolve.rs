@@ -139,6 +139,7 @@ impl Args {
             election_timeout_ms: self.election_timeout,
             leader_priority: self.leader_priority,
             ipv4_only: self.ipv4_only,
+            compacts_when_full: self.compact_when_full,
             etcd_version: self.etcd_version,
             snapshot_count: self.snapshot_count.max(SNAPSHOT_COUNT_MIN),
             log_bytes_max: LOG_BYTES_MAX,

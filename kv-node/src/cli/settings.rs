@@ -13,7 +13,10 @@ use crate::{
         Limits,
         change_stream::ArchiveAndStandbyOptions,
         env::Env,
-        maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
+        maintenance::{
+            compaction::CompactionPolicy, corruption::CorruptionChecks, retention::Retention,
+            schedule::Schedule,
+        },
     },
     runtime::{resources::Resources, urls::Listen},
     security::{
@@ -59,6 +62,8 @@ pub struct Settings {
     pub quota_bytes: u64,
     /// How much history auto-compaction keeps; `None` if only clients compact.
     pub retention: Option<Retention>,
+    /// Whether history is discarded when the store is nearly full, unless there is a retention.
+    pub compacts_when_full: bool,
     /// When backups are saved; `None` if only clients save them.
     pub backups: Option<Schedule>,
     /// When the data of members is compared.
@@ -144,6 +149,16 @@ impl Settings {
     pub(crate) fn lease_ttl_s_min(&self) -> i64 {
         let ttl_ms = self.election_timeout_ms * 3 / 2;
         i64::try_from(ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX)
+    }
+
+    /// When history is discarded; `None` if only clients compact.
+    pub(crate) fn compaction_policy(&self) -> Option<CompactionPolicy> {
+        let when_full = self
+            .compacts_when_full
+            .then_some(CompactionPolicy::WhenFull);
+        self.retention
+            .map(CompactionPolicy::Retention)
+            .or(when_full)
     }
 
     /// The flags that must be the same on all members, because any of them can become leader

@@ -221,7 +221,7 @@ impl SpaceMonitor {
     }
 
     /// Like [`SpaceMonitor::used_bytes`], but ignores the space on disk.
-    fn counted_state_bytes(&self) -> u64 {
+    pub(crate) fn counted_state_bytes(&self) -> u64 {
         let allowance = self.allowance();
         self.store.with_state(|state| {
             let memory_charge = allowance.counted_bytes(

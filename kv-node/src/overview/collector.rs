@@ -95,6 +95,14 @@ impl ReportJson {
         let mut report = json!(cluster);
         add_fields(&mut report, json!(archive_and_standby));
         report["problems"] = json!(findings.iter().map(Finding::to_public).collect::<Vec<_>>());
+        // A member that is behind may not have applied the last compaction.
+        let histories = results
+            .members
+            .iter()
+            .filter_map(|member| member.latest.as_ref()?.evidence.as_ref()?.kept_history);
+        if let Some(history) = histories.max_by_key(|history| history.oldest_revision) {
+            report["kept_history"] = json!(history);
+        }
 
         let balancers = balancers::status(results, cluster.leader.is_some());
         let public_balancers = balancers::without_instances(balancers.clone());

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_proto::internals::KeptHistory;
 use kv_proto::{
     cluster::{Log, Term},
     internals::NodeReport,
@@ -212,6 +213,7 @@ impl Overview {
                 .peer_logs
                 .campaign_blocker()
                 .map(|id| format!("{id:x}")),
+            kept_history: kept_history(node.store(), node.unix_ms()),
             uncompacted_revisions: if is_uncompacted {
                 count_kept_revisions(node.store(), revision, sample.compacted_revision)
             } else {
@@ -266,6 +268,17 @@ fn held_followers(network: &Network) -> Vec<String> {
     held.filter(|follower| follower.applied_index < protocols.last_newer_than(follower.protocol))
         .map(|follower| format!("{:x}", follower.id))
         .collect()
+}
+
+fn kept_history(store: &Store, now_ms: u64) -> Option<KeptHistory> {
+    let oldest_revision = store.compacted().max(1);
+    let limit = 1;
+    // The store reports its own faults.
+    let authors = block_in_place(|| store.authors(oldest_revision..=store.revision(), limit));
+    Some(KeptHistory {
+        oldest_revision,
+        age_ms: now_ms.saturating_sub(authors.ok()?.first()?.unix_ms),
+    })
 }
 
 /// The number of revisions up to `revision` that are not compacted. After a restore that has

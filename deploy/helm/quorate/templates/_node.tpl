@@ -20,6 +20,9 @@
 {{- if ne $level "info" }}
 - {name: QUORATE_LOG_LEVEL, value: {{ quote $level }}}
 {{- end }}
+{{- if .Values.compactWhenFull }}
+- {name: QUORATE_COMPACT_WHEN_FULL, value: "true"}
+{{- end }}
 {{- range $name, $value := dict "AUTO_COMPACTION_MODE" .Values.autoCompactionMode "AUTO_COMPACTION_RETENTION" .Values.autoCompactionRetention "INITIAL_CLUSTER_TOKEN" .Values.initialClusterToken }}
 {{- if $value }}
 {{- /* A large number would be printed with an exponent. */}}

@@ -1520,6 +1520,7 @@ components:
         hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the root role."}
         balancers: {type: array, items: {$ref: "#/components/schemas/Balancer"}, description: "The balancers that report to the cluster. Absent if there are none."}
         balancer_problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "Sites, services and balancers that are down. Absent if there are none."}
+        kept_history: {$ref: "#/components/schemas/KeptHistory"}
         archive: {$ref: "#/components/schemas/ArchiveState"}
         standby: {$ref: "#/components/schemas/StandbyState"}
         history: {type: string, description: "The cluster's lineage ID, assigned when it first has an archive or a standby."}
@@ -1575,6 +1576,13 @@ components:
         state: {type: string, description: "As on the statistics page, such as `up` or `ejected`."}
         requests_per_s: {type: number}
 
+    KeptHistory:
+      type: object
+      description: How far back the history reaches. Absent before the first write.
+      required: [oldest_revision, age_ms]
+      properties:
+        oldest_revision: {type: integer, description: "The oldest revision that can be read, watched or reverted to."}
+        age_ms: {type: integer, description: "Its age, or that of the first later revision with a recorded time."}
     ArchiveState:
       description: The archive's progress. Present only if the cluster has one.
       type: object

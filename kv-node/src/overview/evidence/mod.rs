@@ -15,6 +15,7 @@ mod trend;
 
 use std::collections::BTreeMap;
 
+use kv_proto::internals::KeptHistory;
 use serde::{Deserialize, Serialize};
 
 pub(super) use crate::consensus::health::link::{LinkState, ProbeFault};
@@ -56,6 +57,9 @@ pub(super) struct Evidence {
     pub(super) growth: GrowthRates,
     /// The number of revisions in the history if nothing compacts them, and otherwise 0.
     pub(super) uncompacted_revisions: u64,
+    /// `None` while no revision has a recorded time, and before release 0.1.6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) kept_history: Option<KeptHistory>,
     /// A summary of the member's Raft log, for detecting forks. `None` before release 0.1.4.
     pub(super) log: Option<LogReport>,
     /// The ID of a member whose log is ahead, and for which this one waits instead of campaigning.

@@ -16,11 +16,13 @@ use crate::{
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast looks ahead at most this many times the period over which growth was observed.
 const FORECAST_HORIZON_FACTOR: u64 = 12;
+/// A shorter period says nothing about the long term, because it may be that of an import.
+const LONG_TERM_PERIOD_MIN_MS: u64 = 30 * 60 * 1000;
 
 const FREE_DISK_ADVICE: &str =
     "Free space on that disk, or use a larger one; it then continues automatically.";
 
-const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, --auto-compaction-retention limits the history, and with it undo and revert, to a period.";
+const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, --auto-compaction-retention limits the history, and with it undo and revert, to a period, and --compact-when-full to what fits.";
 
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let alarms = input
@@ -154,6 +156,38 @@ fn describe_forecast(
     })
 }
 
+/// A rough estimate of when the quota is used up, for growth that is too slow for
+/// [`describe_forecast`]. `None` if there is no sign of growth.
+fn describe_long_term_forecast(
+    reporter: ReportingMember<'_>,
+    remaining_bytes: u64,
+) -> Option<String> {
+    let evidence = reporter.evidence;
+    // Without compactions, the store has grown to its size during the time that its history covers.
+    let (period_ms, bytes_per_ms) = match evidence.kept_history {
+        Some(history)
+            if history.oldest_revision == 1 && history.age_ms > evidence.growth.observed_ms =>
+        {
+            (
+                history.age_ms,
+                reporter.node.db_used_bytes as f64 / history.age_ms as f64,
+            )
+        }
+        _ => (
+            evidence.growth.observed_ms,
+            evidence.growth.store_bytes_per_s / 1000.0,
+        ),
+    };
+
+    (bytes_per_ms > 0.0 && period_ms >= LONG_TERM_PERIOD_MIN_MS).then(|| {
+        format!(
+            ". At the average rate of the last {}, it will be full in about {}",
+            format_duration_ms(period_ms),
+            format_duration_ms((remaining_bytes as f64 / bytes_per_ms) as u64)
+        )
+    })
+}
+
 /// The quota yields at most one finding, because all members have the same data.
 fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // The quota applies to `db_used_bytes`, whereas `db_bytes` is the size of the store on disk.
@@ -175,10 +209,13 @@ fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
         fullest.evidence.growth.store_bytes_per_s,
     );
 
+    let estimate = forecast
+        .clone()
+        .or_else(|| describe_long_term_forecast(fullest, remaining_bytes));
     let text = format!(
         "The store uses {percent} % of its quota of {}{}. Writes are rejected at 100 %.",
         format_size(node.quota_bytes),
-        forecast.as_deref().unwrap_or_default()
+        estimate.unwrap_or_default()
     );
     (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some()).then(|| {
         Finding::warning(Code::QuotaFillsUp, text, RAISE_QUOTA_ADVICE)

@@ -304,12 +304,12 @@ impl Running {
         };
         tasks::spawn(node, "store-repair", repairer.run());
 
-        if let Some(retention) = self.settings.retention {
+        if let Some(policy) = self.settings.compaction_policy() {
             let dir = self.settings.data_dir.clone();
             tasks::spawn(
                 node,
                 "auto-compaction",
-                compaction::run(node.clone(), retention, dir, deps.unix_time.clone()),
+                compaction::run(node.clone(), policy, dir, deps.unix_time.clone()),
             );
         }
     }
@@ -571,7 +571,7 @@ impl Running {
             name_resolver: self.settings.name_resolver.clone(),
             certificates: self.tls.clone(),
             settings: self.settings.cluster_wide_flags(),
-            has_auto_compaction: self.settings.retention.is_some(),
+            has_auto_compaction: self.settings.compaction_policy().is_some(),
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod autopilot;
 mod cluster;
+mod compaction;
 mod duplicates;
 mod last_copies;
 mod leader_transfer;

@@ -25,8 +25,13 @@ const TRACE_LABEL: &str = "trace: ";
 /// Runs a script in simulated time. The test starts itself again in a child process, and the script
 /// runs there. The test fails if the script or any task of a node panics.
 pub(super) fn simulate(script: impl AsyncFnOnce(&World)) {
+    simulate_within(SCRIPT_TIMEOUT, script);
+}
+
+/// Like [`simulate`], for a script that takes up to `limit` of simulated time.
+pub(super) fn simulate_within(limit: Duration, script: impl AsyncFnOnce(&World)) {
     if env::var_os(CHILD_ENV_VAR).is_some() {
-        run_script(script);
+        run_script(limit, script);
     } else {
         // The test harness names the thread after the test.
         print!("{}", run_child(thread::current().name().unwrap()));
@@ -51,7 +56,7 @@ fn run_child(test: &str) -> String {
     printed
 }
 
-fn run_script(script: impl AsyncFnOnce(&World)) {
+fn run_script(limit: Duration, script: impl AsyncFnOnce(&World)) {
     let seed = env::var("SCENARIO_SEED").map_or(0, |seed| seed.parse().unwrap());
     if let Ok(filter) = env::var("SCENARIO_LOG") {
         tracing_subscriber::fmt()
@@ -65,7 +70,7 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
 
     let outcome = run_in_simulation(seed, async |temp_dir| {
         let world = World::new(seed, temp_dir);
-        let finished = timeout(SCRIPT_TIMEOUT, Box::pin(script(&world))).await;
+        let finished = timeout(limit, Box::pin(script(&world))).await;
         finished.expect("the script ends");
         world.outcome()
     });
@@ -83,7 +88,7 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
 #[test]
 fn a_scenario_has_the_same_trace_each_time() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
-        return run_script(async |world| {
+        return run_script(SCRIPT_TIMEOUT, async |world| {
             let (machine_count, initial_voters) = (3, 3);
             let nodes = TestCluster::with_discovery(world, machine_count, initial_voters)
                 .bootstrap()

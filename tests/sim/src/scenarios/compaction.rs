@@ -1,0 +1,88 @@
+//! Auto-compaction over days, which pass in jumps of the simulated clock.
+
+use std::time::Duration;
+
+use tokio::time::{advance, sleep};
+
+use super::{RunningNode, TestCluster, process::simulate_within, wait_until};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(60 * 60);
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const QUOTA_BYTES: usize = 2 << 20;
+
+/// Jumps ahead, and lets the node's periodic tasks run.
+async fn skip(time: Duration) {
+    advance(time).await;
+    sleep(Duration::from_secs(3)).await;
+}
+
+/// Overwrites one key with a hundredth of the quota, and returns the revision.
+async fn write_one_percent(server: &RunningNode) -> i64 {
+    server.put("key", &"x".repeat(QUOTA_BYTES / 100)).await;
+    server.node.store().revision()
+}
+
+#[test]
+fn a_member_that_has_just_started_compacts_by_the_recorded_times() {
+    simulate_within(YEAR, async |world| {
+        let mut cluster = TestCluster::new(world, 1, 1);
+        let server = cluster.bootstrap().await.remove(0);
+        let mut revisions = Vec::new();
+        for _ in 0..12 {
+            server.put("key", "value").await;
+            revisions.push(server.node.store().revision());
+            skip(10 * MINUTE).await;
+        }
+        server.stop().await;
+
+        cluster.add_flags(0, "--auto-compaction-retention=1h");
+        let server = cluster.start(0).await;
+        server.put("key", "value").await;
+        skip(6 * MINUTE).await;
+
+        // The sixth write is 76 minutes old. The longest pause, of ten minutes, does not count.
+        wait_until("a compaction", || server.node.store().compacted() > 0).await;
+        assert_eq!(server.node.store().compacted(), revisions[5]);
+    });
+}
+
+#[test]
+fn a_store_keeps_as_much_history_as_fits() {
+    simulate_within(YEAR, async |world| {
+        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
+        let server = cluster.bootstrap().await.remove(0);
+        let store = server.node.store();
+
+        for write in 1..=200 {
+            let revision = write_one_percent(&server).await;
+            skip(6 * HOUR).await;
+
+            let kept_writes = revision - store.compacted().max(1);
+            assert!(
+                kept_writes >= write.min(60),
+                "{kept_writes} of {write} are kept"
+            );
+        }
+        assert!(store.compacted() > 100);
+    });
+}
+
+#[test]
+fn a_runaway_loop_cannot_discard_the_last_day() {
+    simulate_within(YEAR, async |world| {
+        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
+        let server = cluster.bootstrap().await.remove(0);
+
+        for _ in 0..90 {
+            write_one_percent(&server).await;
+            skip(15 * MINUTE).await;
+        }
+        assert!(server.node.store().compacted() <= 0);
+
+        skip(25 * HOUR).await;
+        wait_until("a compaction", || server.node.store().compacted() > 0).await;
+    });
+}
