@@ -1,5 +1,8 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 //!
+//! Tokens from other issuers may also have `nbf`, and fractions in their times. As in etcd, their
+//! audience is ignored, because a node has no name to compare it with.
+//!
 //! A `Bearer` is the user that a token was issued to. `NoSigningKey` is the error of a node that
 //! has no key to sign with.
 
@@ -69,12 +72,21 @@ impl fmt::Debug for Jwt {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-struct Claims {
+#[derive(Serialize)]
+struct IssuedClaims {
     username: String,
     revision: u64,
     /// Seconds since 1970.
     exp: u64,
+}
+
+/// Times are in seconds since 1970.
+#[derive(Deserialize)]
+struct PresentedClaims {
+    username: String,
+    revision: u64,
+    exp: f64,
+    nbf: Option<f64>,
 }
 
 impl Jwt {
@@ -132,8 +144,10 @@ impl Jwt {
             };
 
         let mut validation = Validation::new(algorithm);
-        // `verify` checks the expiry itself, because it uses the node's clock.
+        // `verify` checks the times itself, because it uses the node's clock.
         validation.validate_exp = false;
+        validation.validate_nbf = false;
+        validation.validate_aud = false;
         validation.required_spec_claims.clear();
         let jwt = Jwt {
             algorithm,
@@ -162,7 +176,7 @@ impl Jwt {
     }
 
     pub(super) fn issue(&self, bearer: &Bearer, now: Duration) -> Result<String, NoSigningKey> {
-        let claims = Claims {
+        let claims = IssuedClaims {
             username: bearer.name.clone(),
             revision: bearer.revision,
             exp: (now + self.ttl).as_secs(),
@@ -173,15 +187,15 @@ impl Jwt {
 
     pub(super) fn verify(&self, token: &[u8], now: Duration) -> Option<Bearer> {
         let decoded =
-            jsonwebtoken::decode::<Claims>(token, &self.verifying_key, &self.validation).ok()?;
-        let Claims {
-            username,
-            revision,
-            exp,
-        } = decoded.claims;
-        (exp > now.as_secs()).then_some(Bearer {
-            name: username,
-            revision,
+            jsonwebtoken::decode::<PresentedClaims>(token, &self.verifying_key, &self.validation)
+                .ok()?;
+        let claims = decoded.claims;
+
+        let now_s = now.as_secs_f64();
+        let has_begun = claims.nbf.is_none_or(|start_s| start_s <= now_s);
+        (has_begun && now_s < claims.exp).then_some(Bearer {
+            name: claims.username,
+            revision: claims.revision,
         })
     }
 }
@@ -264,6 +278,37 @@ mod tests {
                     Err(NoSigningKey)
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_token_from_another_issuer_is_valid_from_nbf_until_exp() {
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&secret, "not to be told").unwrap();
+        let jwt = Jwt::open("HS256", None, Some(secret.path()), TTL).unwrap();
+        let key = jwt.signing_key.as_ref().unwrap();
+        let now = Duration::from_millis(100_500);
+
+        for (claims, is_valid) in [
+            (r#""exp": 101, "iss": "issuer", "sub": "root""#, true),
+            (r#""exp": 100"#, false),
+            (r#""exp": 100.75"#, true),
+            (r#""exp": 100.5"#, false),
+            (r#""nbf": 100"#, false),
+            (r#""exp": 200, "nbf": 100"#, true),
+            (r#""exp": 200, "nbf": 100.5"#, true),
+            (r#""exp": 200, "nbf": 100.75"#, false),
+            (r#""exp": 200, "nbf": 101"#, false),
+            (r#""exp": 200, "nbf": "tomorrow""#, false),
+            (r#""exp": 200, "aud": "etcd""#, true),
+            (r#""exp": 200, "aud": ["a", "b"]"#, true),
+        ] {
+            let json = format!(r#"{{"username": "root", "revision": 1, {claims}}}"#);
+            let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+            let token = jsonwebtoken::encode(&Header::default(), &json, key).unwrap();
+
+            let bearer = jwt.verify(token.as_bytes(), now);
+            assert_eq!(bearer.is_some(), is_valid, "{claims}");
         }
     }
 
