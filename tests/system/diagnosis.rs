@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use quorate_browser::Browser;
 use quorate_harness::{
@@ -181,14 +182,30 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     wait_for_check_exit_code(EXIT_HEALTHY, &url).await;
 }
 
+/// Writes `day.pem` and `day-key.pem`: a certificate of the client CA with 1 of its 30 days left.
+fn write_certificate_on_its_last_day(dir: &Path) {
+    let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
+    let ca_key = rcgen::KeyPair::from_pem(&read("client-ca-key.pem")).unwrap();
+    let ca = rcgen::Issuer::from_ca_cert_pem(&read("client-ca.pem"), ca_key).unwrap();
+
+    let day = Duration::from_secs(24 * 3600);
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.not_before = (SystemTime::now() - 29 * day).into();
+    params.not_after = (SystemTime::now() + day).into();
+
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &ca).unwrap();
+    std::fs::write(dir.join("day.pem"), certificate.pem()).unwrap();
+    std::fs::write(dir.join("day-key.pem"), key.serialize_pem()).unwrap();
+}
+
 /// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its
 /// ports for clients, peers and metrics.
 async fn start_tls_node(dir: &Path) -> (Process, [u16; 3]) {
-    let script = r#""$0" certs . && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=node \
-        -addext subjectAltName=IP:127.0.0.1 -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:false -keyout day-key.pem -out day.pem"#;
-    let mut command = Command::new("sh");
-    command.args(["-c", script, quorate_path()]);
+    let mut command = Command::new(quorate_path());
+    command.args(["certs", "."]);
     command.current_dir(dir).run_async().await.assert_success();
+    write_certificate_on_its_last_day(dir);
 
     let first_port = reserve_ports(3);
     let client_port = first_port;

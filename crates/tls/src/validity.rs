@@ -4,8 +4,6 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(crate) const DAY_S: i64 = 24 * 60 * 60;
-/// A program warns at least this long before one of its own certificates expires.
-const NOTICE_S_MIN: i64 = DAY_S;
 /// No certificate counts as overdue for renewal earlier than this before its expiry.
 const NOTICE_S_MAX: i64 = 30 * DAY_S;
 
@@ -37,7 +35,7 @@ impl DateProblem {
     /// `NotYetValid`). `None` if the certificate is valid and not overdue for renewal.
     #[must_use]
     pub fn find(not_before: i64, not_after: i64, now_s: i64) -> Option<(DateProblem, u64)> {
-        let notice_s = renewal_notice_s(not_before, not_after).max(NOTICE_S_MIN);
+        let notice_s = renewal_notice_s(not_before, not_after);
         match not_after.saturating_sub(now_s) {
             ..0 => Some((DateProblem::Expired, now_s.abs_diff(not_after))),
             _ if now_s < not_before => Some((DateProblem::NotYetValid, now_s.abs_diff(not_before))),
@@ -107,4 +105,26 @@ fn parse_validities(
             not_after: parsed.validity().not_after.timestamp(),
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_begin_in_the_last_quarter_of_any_lifetime() {
+        for (lifetime_s, notice_s) in [
+            (600, 150),
+            (DAY_S, DAY_S / 4),
+            (2 * DAY_S, DAY_S / 2),
+            (365 * DAY_S, 30 * DAY_S),
+        ] {
+            let problem_at = |now_s| DateProblem::find(0, lifetime_s, now_s).map(|found| found.0);
+            let due_s = lifetime_s - notice_s;
+
+            assert_eq!(problem_at(0), None, "{lifetime_s}");
+            assert_eq!(problem_at(due_s - 1), None, "{lifetime_s}");
+            assert_eq!(problem_at(due_s), Some(DateProblem::Expiring));
+        }
+    }
 }

@@ -496,7 +496,8 @@ fn certificate_is_reported_once_its_renewal_is_overdue() {
         (365, 30, "certificate-expires 0"),
         (90, 29, ""),
         (90, 20, "certificate-expires 0"),
-        (1, 1, "certificate-expires 0"),
+        (1, 1, ""),
+        (4, 1, "certificate-expires 0"),
         (365, -1, "certificate-invalid 0"),
         (365, 366, "certificate-invalid 0"),
     ] {
