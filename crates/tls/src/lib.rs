@@ -28,6 +28,7 @@ mod reload;
 mod revocation;
 pub mod secrets;
 mod server;
+mod signature;
 // Rewrites certificates that Go accepts into a form that rustls can verify.
 mod stand_in;
 mod stream;
@@ -63,10 +64,12 @@ pub mod internals {
     pub use crate::{
         client::client_certificate_status,
         error::{CLIENT_CA_HINT, PEER_CA_HINT},
+        revocation::read_revocation_lists,
         server::{
             log_server_expiry, next_client_expiry, requires_client_certificate,
             server_certificate_status,
         },
+        signature::is_signed_by,
         validity::{CertificateStatus, DateProblem, Validity, unix_now_s},
     };
 

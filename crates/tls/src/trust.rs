@@ -17,6 +17,8 @@ mod chain;
 // The tests of the published package have neither `testing` nor quorate-fuzzing.
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 pub mod fuzz;
+#[cfg(all(test, feature = "testing"))]
+mod revocation_tests;
 
 use std::{cell::RefCell, env, path::Path, sync::Arc};
 
@@ -34,15 +36,15 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use webpki::{CertRevocationList, KeyUsage};
+use webpki::KeyUsage;
 use x509_parser::{
     certificate::X509Certificate,
     prelude::{FromDer, X509Version},
 };
 
 use crate::{
-    PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity,
-    weak_key,
+    PeerCertificate, RevocationFile, TlsError, files, revocation::Revocations, stand_in::StandIn,
+    validity::Validity, weak_key,
 };
 use chain::CertificateChain;
 
@@ -101,8 +103,7 @@ pub(crate) struct TrustStore {
     subjects: Vec<DistinguishedName>,
     /// The trusted certificates that may issue others.
     issuers: RootCertStore,
-    /// The revocation lists.
-    revocation_lists: Vec<CertRevocationList<'static>>,
+    revocations: Revocations,
 }
 
 /// What a certificate is presented for.
@@ -131,7 +132,7 @@ impl TrustStore {
             issuers: issuers.map(|(_, anchor)| anchor.clone()).collect(),
             subjects: store.subjects(),
             certificates,
-            revocation_lists: Vec::new(),
+            revocations: Revocations::default(),
         })
     }
 
@@ -151,7 +152,7 @@ impl TrustStore {
             subjects: issuers.subjects(),
             issuers,
             certificates,
-            revocation_lists: Vec::new(),
+            revocations: Revocations::default(),
         })
     }
 
@@ -164,7 +165,7 @@ impl TrustStore {
     /// Reads the revocation lists, if there are any.
     fn with_revocation_lists(mut self, allowed: &Allowed) -> Result<TrustStore, TlsError> {
         if let Some(file) = &allowed.revoked {
-            self.revocation_lists = file.read(&self.certificates)?;
+            self.revocations = file.read(&self.certificates)?;
         }
         Ok(self)
     }
@@ -177,6 +178,10 @@ impl TrustStore {
         now: UnixTime,
         provider: &CryptoProvider,
     ) -> Result<(), Error> {
+        if self.revocations.includes_trusted(chain.leaf) {
+            return Err(CertificateError::Revoked.into());
+        }
+
         let usage = match purpose {
             Purpose::Server => KeyUsage::server_auth(),
             Purpose::Client => KeyUsage::client_auth(),
@@ -185,13 +190,16 @@ impl TrustStore {
 
         match chain.verify(
             &self.issuers.roots,
-            &self.revocation_lists,
+            &self.revocations,
             algorithms,
             usage,
             now,
         ) {
             Ok(()) => Ok(()),
-            Err(webpki::Error::CertRevoked) => Err(CertificateError::Revoked.into()),
+            Err(
+                error @ (webpki::Error::CertRevoked
+                | webpki::Error::InvalidCrlSignatureForPublicKey),
+            ) => Err(chain::to_rustls_error(error)),
             // A certificate that is itself in the trusted file needs no CA.
             Err(_) if self.certificates.contains(chain.leaf) => {
                 check_validity_and_purpose(chain.leaf, now, purpose)

@@ -693,8 +693,10 @@ async fn revoked_certificates_are_rejected() {
     let error = fetch_greeting(&address, checking_client).await.unwrap_err();
     assert!(error.contains("certificate has been revoked"), "{error}");
 
-    // A server refuses to load a list from an unknown CA, or a file that is not a list.
-    let untrusted_list = Authority::new(dir.path(), "stranger").revoke(&[]);
+    // A server refuses to load a list that another CA has signed in the name of a trusted one, or a
+    // file that is not a list.
+    let elsewhere = tempfile::tempdir().unwrap();
+    let untrusted_list = Authority::new(elsewhere.path(), "ca").revoke(&[]);
     for (list, expected) in [
         (
             &untrusted_list,

@@ -6,9 +6,12 @@ use rustls::{
     CertificateError, Error, OtherError,
     pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime},
 };
-use webpki::{Cert, CertRevocationList, EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::stand_in::{OriginalSignatureVerifier, StandIn};
+use crate::{
+    revocation::Revocations,
+    stand_in::{OriginalSignatureVerifier, StandIn},
+};
 
 /// What the other side of a connection presents.
 #[derive(Clone, Copy)]
@@ -25,7 +28,7 @@ impl CertificateChain<'_> {
     pub(super) fn verify(
         self,
         anchors: &[TrustAnchor<'_>],
-        revocation_lists: &[CertRevocationList<'_>],
+        revocations: &Revocations,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
         usage: KeyUsage,
         now: UnixTime,
@@ -59,14 +62,8 @@ impl CertificateChain<'_> {
             .map(|issuer| issuer.certificate.clone())
             .collect();
 
-        let check_revocation = |path: &VerifiedPath<'_>| {
-            let mut certificates = path
-                .intermediate_certificates()
-                .chain([&**path.end_entity()]);
-            certificates
-                .try_for_each(|certificate| check_not_revoked(certificate, revocation_lists))
-        };
-        // `check_revocation` replaces webpki's own check. See `check_not_revoked` for the reason.
+        let check_revocation = |path: &VerifiedPath<'_>| revocations.check_path(path);
+        // `check_revocation` replaces webpki's own check. `Revocations` gives the reason.
         let builtin_revocation_check = None;
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(
@@ -82,26 +79,6 @@ impl CertificateChain<'_> {
     }
 }
 
-/// Looks for a certificate in all lists with its issuer's name. Their signatures were verified when
-/// they were loaded.
-///
-/// webpki's own check reads only the first such list. While a CA is being replaced by one of the
-/// same name, it would reject every certificate of the CA that has not signed that list.
-fn check_not_revoked(
-    certificate: &Cert<'_>,
-    revocation_lists: &[CertRevocationList<'_>],
-) -> Result<(), webpki::Error> {
-    for list in revocation_lists
-        .iter()
-        .filter(|list| list.issuer() == certificate.issuer())
-    {
-        if list.find_serial(certificate.serial())?.is_some() {
-            return Err(webpki::Error::CertRevoked);
-        }
-    }
-    Ok(())
-}
-
 /// Converts an error of webpki to one of rustls, which selects the alert for the other side.
 pub(super) fn to_rustls_error(error: webpki::Error) -> Error {
     use webpki::Error as E;
@@ -111,6 +88,9 @@ pub(super) fn to_rustls_error(error: webpki::Error) -> Error {
         E::CertExpired { .. } | E::InvalidCertValidity => CertificateError::Expired.into(),
         E::UnknownIssuer => CertificateError::UnknownIssuer.into(),
         E::CertRevoked => CertificateError::Revoked.into(),
+        E::InvalidCrlSignatureForPublicKey => certificate_error(
+            "it is on a revocation list with its CA's name, but that CA has not signed the list",
+        ),
         E::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
         E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose.into(),
         E::EndEntityUsedAsCa => certificate_error("its issuer is not a CA (CA:TRUE)"),

@@ -25,7 +25,7 @@ use x509_parser::{
     prelude::FromDer,
 };
 
-use super::{Allowed, ClientVerifier, TrustStore, build_root_store};
+use super::{Allowed, ClientVerifier, Revocations, TrustStore, build_root_store};
 use crate::{
     der::{self, BIT_STRING, SEQUENCE},
     stand_in::StandIn,
@@ -49,7 +49,7 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
         issuers: build_root_store(&certificates).expect("a valid certificate"),
         certificates,
         subjects: Vec::new(),
-        revocation_lists: Vec::new(),
+        revocations: Revocations::default(),
     };
     ClientVerifier::new(trusted, Allowed::default(), default_provider().into())
         .expect("no file is read")
