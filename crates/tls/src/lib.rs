@@ -70,7 +70,7 @@ pub mod internals {
             server_certificate_status,
         },
         signature::is_signed_by,
-        validity::{CertificateStatus, DateProblem, Validity, unix_now_s},
+        validity::{CertificateStatus, DateProblem, SelfIssued, Validity, unix_now_s},
     };
 
     // Descriptive names for released items, whose own names cannot change.

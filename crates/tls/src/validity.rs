@@ -1,7 +1,11 @@
 //! How long the certificates that are in use remain valid.
 
+use std::path::Path;
+
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::pem;
 
 pub(crate) const DAY_S: i64 = 24 * 60 * 60;
 /// No certificate counts as overdue for renewal earlier than this before its expiry.
@@ -90,6 +94,37 @@ impl Validity {
         trusted: &[CertificateDer<'_>],
     ) -> Option<Validity> {
         parse_validities(flag, trusted).max_by_key(|validity| validity.not_after)
+    }
+}
+
+/// A certificate whose subject is also its issuer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SelfIssued {
+    /// The organization in its subject.
+    pub organization: String,
+    /// The start of its validity, in seconds since 1970.
+    pub not_before: i64,
+    /// The end of its validity, in seconds since 1970.
+    pub not_after: i64,
+}
+
+impl SelfIssued {
+    /// Reads the first certificate of a file. `None` if that fails, if a CA has issued it, or if it
+    /// names no organization.
+    #[must_use]
+    pub fn read(path: &Path) -> Option<SelfIssued> {
+        let certificates = pem::certificates(path).ok()?;
+        let (_, parsed) = X509Certificate::from_der(certificates.first()?).ok()?;
+        if parsed.subject().as_raw() != parsed.issuer().as_raw() {
+            return None;
+        }
+
+        let organization = parsed.subject().iter_organization().next()?;
+        Some(SelfIssued {
+            organization: organization.as_str().ok()?.to_owned(),
+            not_before: parsed.validity().not_before.timestamp(),
+            not_after: parsed.validity().not_after.timestamp(),
+        })
     }
 }
 

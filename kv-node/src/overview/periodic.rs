@@ -23,7 +23,7 @@ use super::{
     poll::PollState,
     problems::{Code, Finding},
 };
-use crate::{consensus::health::limits, telemetry::findings as metrics};
+use crate::{consensus::health::limits, security::tls::file_flag, telemetry::findings as metrics};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -93,7 +93,8 @@ impl Overview {
             .flat_map(|evidence| &evidence.certificates)
         {
             // `flag` is the command-line flag that names the certificate's file.
-            metrics::set_certificate_expiry(&certificate.flag, certificate.not_after);
+            let flag = file_flag(&certificate.flag);
+            metrics::set_certificate_expiry(flag, certificate.not_after);
         }
         local_state
     }

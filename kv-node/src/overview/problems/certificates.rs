@@ -12,9 +12,10 @@ use super::{
     finding::{Code, Finding},
     input::{DiagnosisInput, ReportingMember},
 };
-use crate::overview::evidence::Certificate;
+use crate::{overview::evidence::Certificate, security::tls::is_self_signed_flag};
 
 const RENEWAL_ADVICE: &str = "Replace the files with renewed ones: nodes use them without a restart. If `quorate certs DIR` made them, run it again on the same directory.";
+const SELF_SIGNED_ADVICE: &str = "Nodes renew their self-signed certificates, and log any failure to do so. That of --auto-tls is replaced an hour before it expires: clients that trust it then need the new fixtures/client/cert.pem from the data directory.";
 
 /// A certificate that expires soon, has expired, or is not valid yet.
 struct AffectedCertificate<'a> {
@@ -111,16 +112,17 @@ fn validity_finding(
             .push(&certificate.flag);
     }
 
+    let advice = renewal_advice(affected);
     let finding = match problem {
         DateProblem::Expiring => Finding::warning(
             Code::CertificateExpires,
             text + ". New connections fail from then on.",
-            RENEWAL_ADVICE,
+            advice,
         ),
         _ => Finding::error(
             Code::CertificateInvalid,
             text + ", so new connections fail",
-            format!("Check the clock. {RENEWAL_ADVICE}"),
+            format!("Check the clock. {advice}"),
         ),
     };
 
@@ -128,6 +130,21 @@ fn validity_finding(
         .into_iter()
         .map(|((name, validity), flags)| format!("{name}, {}: {validity}", join_with_and(&flags)));
     finding.with_culprits(ids).with_evidence(lines)
+}
+
+/// The advice for each kind of certificate that is affected.
+fn renewal_advice(affected: &[AffectedCertificate<'_>]) -> String {
+    let advice: BTreeSet<&str> = affected
+        .iter()
+        .map(|entry| {
+            if is_self_signed_flag(&entry.certificate.flag) {
+                SELF_SIGNED_ADVICE
+            } else {
+                RENEWAL_ADVICE
+            }
+        })
+        .collect();
+    Vec::from_iter(advice).join(" ")
 }
 
 fn check_reload_failure(

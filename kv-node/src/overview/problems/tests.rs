@@ -516,6 +516,23 @@ fn certificate_is_reported_once_its_renewal_is_overdue() {
 }
 
 #[test]
+fn advice_for_a_self_signed_certificate_names_no_files_to_replace() {
+    let mut fixture = TestCluster::new(3);
+    fixture.evidence_mut(0).certificates.push(Certificate {
+        flag: "--auto-tls".to_owned(),
+        not_before: NOW_S - 360 * DAY_S,
+        not_after: NOW_S + 5 * DAY_S,
+    });
+
+    let fix = fixture.findings().remove(0).problem.fix;
+
+    assert!(
+        fix.contains("Nodes renew") && !fix.contains("quorate certs"),
+        "{fix}"
+    );
+}
+
+#[test]
 fn nearly_full_or_quickly_filling_quota_is_reported() {
     assert_eq!(
         diagnose_after(|fixture| fixture.node_mut(0).db_used_bytes = 850 << 20),

@@ -15,8 +15,8 @@ use kv_tls::{
 };
 
 use crate::runtime::urls::{self, Listen};
-use self_signed::Own;
-pub(crate) use self_signed::SelfSignedError;
+use self_signed::{Own, Port};
+pub(crate) use self_signed::{SelfSignedError, file_flag, is_self_signed_flag, keep_renewed};
 
 const CLIENT_FLAGS: FlagNames = FlagNames {
     cert: "--cert-file",
@@ -547,13 +547,12 @@ impl Tls {
         loaded: &mut LoadedTls,
         data_dir: &Path,
     ) -> Result<(), SelfSignedError> {
-        for (files, tls) in [
-            (&self.own.client, &mut loaded.client),
-            (&self.own.peer, &mut loaded.peer),
-        ] {
-            if let Some(files) = files {
-                *tls = Some(self.own.load_or_create(files, data_dir)?);
-            }
+        for certificate in self.own.certificates(data_dir) {
+            let tls = match certificate.port {
+                Port::Client => &mut loaded.client,
+                Port::Peer => &mut loaded.peer,
+            };
+            *tls = Some(certificate.load()?);
         }
         Ok(())
     }

@@ -89,7 +89,10 @@ use crate::{
     },
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::urls::Listen,
-    security::{auth::Authenticator, tls::LoadedTls},
+    security::{
+        auth::Authenticator,
+        tls::{LoadedTls, keep_renewed},
+    },
     telemetry::{audit::AuditLog, metrics},
 };
 use consensus::RaftComponents;
@@ -274,7 +277,19 @@ impl Running {
         let mut running = Running::new(settings, audit, dir, backup_hash, tls)?;
         running.backup = backup;
         running.spawn_servers(peer_listeners, client_listeners, metrics_listeners);
+        running.spawn_certificate_renewal();
         Ok(running)
+    }
+
+    /// Renews the self-signed certificates for as long as a port is open, which includes the wait
+    /// for a cluster.
+    fn spawn_certificate_renewal(&self) {
+        let certificates = self.settings.tls.own.certificates(&self.settings.data_dir);
+        if !certificates.is_empty() {
+            let stop = self.stop_peers.clone();
+            self.peer_servers
+                .spawn(stop.run_until_cancelled_owned(keep_renewed(certificates)));
+        }
     }
 
     /// Spawns a server for each bound port.
