@@ -71,7 +71,7 @@ pub(crate) enum MainCommand {
     /// Inject faults into a cluster under load, and check its guarantees
     #[cfg(feature = "demo")]
     Chaos(quorate_chaos::cli::Args),
-    /// Create TLS certificates for nodes, balancers, web apps and clients
+    /// Create, renew and revoke TLS certificates for nodes, balancers, web apps and clients
     Certs(certs::Args),
     /// Check whether a server is healthy
     Health(health::Args),

@@ -3,43 +3,40 @@
 //! Members have a separate CA, because anyone with a certificate from it can read and change
 //! everything. Existing CAs are reused, renewed certificates keep their hosts, and keys are never
 //! readable by other users.
+//!
+//! Each CA has a revocation list from the start, because servers need its flag at their own start.
+//! A revoked user gets a new certificate only with `--reissue`: renewal scripts repeat `--user`.
 
+mod authority;
+mod files;
+mod ledger;
+mod list;
 mod pkcs12;
+mod revoke;
 mod scope;
 mod staged;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use kv_process::{outln, private};
-use kv_tls::{ServerName, pem};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use kv_tls::ServerName;
 
+use self::authority::CertificateAuthority;
+use self::files::{
+    CLIENT_CA, PEER_CA, cert_path, inspect_certificate, list_users, pkcs12_and_password_paths,
+    read_hosts, read_serial,
+};
+use self::ledger::Ledger;
+use self::list::RevocationList;
 use self::scope::RenewalScope;
 use self::staged::StagedFiles;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The validity of certificates. Browsers reject long-lived ones, and with one year, renewal is due
-/// on the same date every year.
-const CERTIFICATE_DAYS: u32 = 365;
-const CA_DAYS: u32 = 10 * 365;
-/// New certificates are valid from this long ago, for machines whose clock is slow.
-const CLOCK_SKEW: Duration = Duration::from_secs(3600);
-
 /// The hosts under which every server can be reached on its own machine.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-
-/// The permissions of files that contain keys or passwords.
-const SECRET_FILE_MODE: u32 = 0o600;
-const CERTIFICATE_FILE_MODE: u32 = 0o644;
 
 /// The flags of each program, with their files. A flag without a file is a switch.
 type TlsFlags = &'static [(&'static str, &'static str)];
@@ -61,6 +58,13 @@ const BALANCER_FLAGS: TlsFlags = &[
     ("--backend-cert", "client.pem"),
     ("--backend-key", "client-key.pem"),
 ];
+/// Printed after the flags of a node, and of a balancer. The Kubernetes manifests leave them out,
+/// because existing secrets lack the files.
+const NODE_LIST_FLAGS: TlsFlags = &[
+    ("--client-crl-file", "client-crl.pem"),
+    ("--peer-crl-file", "peer-crl.pem"),
+];
+const BALANCER_LIST_FLAGS: TlsFlags = &[("--client-crl-file", "client-crl.pem")];
 const WEB_FLAGS: TlsFlags = &[
     ("--cacert", "client-ca.pem"),
     ("--cert", "client.pem"),
@@ -85,21 +89,51 @@ pub(crate) struct Args {
     /// unless --host is also given and all these users exist
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_user)]
     user: Vec<String>,
+    /// Revoke all certificates of these users, and stop renewing them
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_user, conflicts_with_all = ISSUING_FLAGS)]
+    revoke: Vec<String>,
+    /// Revoke the certificate in this file, such as a copy of an earlier client.pem or peer.pem
+    #[arg(long, value_name = "FILE", conflicts_with_all = ISSUING_FLAGS)]
+    revoke_file: Vec<PathBuf>,
+    /// Like --user, but also for revoked users. Their earlier certificates stay revoked
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_user)]
+    reissue: Vec<String>,
 }
 
-/// Creates the certificates and prints how to use them.
+const ISSUING_FLAGS: [&str; 3] = ["host", "user", "reissue"];
+
+/// Creates or revokes certificates, and prints what to do with the files.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let certs = Certs::generate(&args.dir, &args.host, &args.user)?;
-    let summary = certs.summary()?;
-    let format_command = |program: &str, flags| {
-        let words = std::iter::once(program.to_owned()).chain(certs.arguments(flags));
+    if args.revoke.is_empty() && args.revoke_file.is_empty() {
+        let users = [args.user.as_slice(), &args.reissue].concat();
+        return print_usage(&Certs::issue(&args.dir, &args.host, &users, &args.reissue)?);
+    }
+
+    let report = revoke::revoke(&args.dir, &args.revoke, &args.revoke_file)?;
+    outln!("{report}");
+    Ok(())
+}
+
+fn print_usage(certs: &Certs) -> anyhow::Result<()> {
+    let summary = [&[certs.summary()?], certs.notices.as_slice()]
+        .concat()
+        .join("\n");
+    let format_command = |program: &str, flags: TlsFlags, list_flags: TlsFlags| {
+        // A CA that may not sign lists has none.
+        let lists = list_flags
+            .chunks(1)
+            .filter(|list| certs.dir.join(list[0].1).exists());
+        let words = std::iter::once(program.to_owned())
+            .chain(certs.arguments(flags))
+            .chain(lists.flat_map(|list| certs.arguments(list)));
         wrap_command(&words.collect::<Vec<_>>())
     };
     let (bundle_path, password_path) = pkcs12_and_password_paths(&certs.dir, "user-root");
 
     outln!(
         "{summary}\n\
-         To renew all certificates, run this again without --user. --host and --user add more. The CAs are kept.\n\n\
+         To renew all certificates, run this again without --user. --host and --user add more. The CAs are kept.\n\
+         To lock a user out, run it with --revoke NAME.\n\n\
          Each node, with https:// in its URLs:\n\n{}\n\n\
          A balancer, with https:// in --seed:\n\n{}\n\n\
          A web app, with https:// in --endpoints:\n\n{}\n\n\
@@ -107,12 +141,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
          For the console, import {} into a browser. Its password is in {}.\n\n\
          Copy to each machine only the files that its command names. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
          issue certificates with full access.",
-        format_command("quorate node", NODE_FLAGS),
-        format_command("quorate balancer", BALANCER_FLAGS),
-        format_command("quorate web", WEB_FLAGS),
+        format_command("quorate node", NODE_FLAGS, NODE_LIST_FLAGS),
+        format_command("quorate balancer", BALANCER_FLAGS, BALANCER_LIST_FLAGS),
+        format_command("quorate web", WEB_FLAGS, &[]),
         format_command(
             "quorate get greeting --endpoints https://NODE:2379",
-            ADMINISTRATOR_FLAGS
+            ADMINISTRATOR_FLAGS,
+            &[]
         ),
         bundle_path.display(),
         password_path.display(),
@@ -176,11 +211,65 @@ pub(crate) struct Certs {
     issued: Vec<String>,
     /// The names of the existing certificates that this run has not replaced.
     not_renewed: Vec<String>,
+    /// What the operator must know about revoked certificates and changed lists.
+    notices: Vec<String>,
+}
+
+/// A certificate that is not that of a CA.
+struct Leaf<'a> {
+    authority: &'a CertificateAuthority,
+    name: String,
+    user: Option<&'a str>,
+    hosts: &'a [String],
+}
+
+impl<'a> Leaf<'a> {
+    /// All that a directory with these hosts and users has.
+    fn all(
+        client_ca: &'a CertificateAuthority,
+        peer_ca: &'a CertificateAuthority,
+        hosts: &'a [String],
+        users: &'a BTreeSet<String>,
+    ) -> Vec<Leaf<'a>> {
+        let for_program = |authority, name: &str, hosts| Leaf {
+            authority,
+            name: name.to_owned(),
+            user: None,
+            hosts,
+        };
+        let mut leaves = vec![
+            // The server certificate is also a client certificate, because etcd's servers connect
+            // to themselves.
+            for_program(client_ca, "server", hosts),
+            for_program(peer_ca, "peer", hosts),
+            // Without a common name, so that a server that presents it on behalf of its clients is
+            // not taken for a user.
+            for_program(client_ca, "client", &[]),
+        ];
+
+        leaves.extend(users.iter().map(|user| Leaf {
+            authority: client_ca,
+            name: format!("user-{user}"),
+            user: Some(user),
+            hosts: &[],
+        }));
+        leaves
+    }
+
+    /// Whether its latest certificate has been revoked, even if the file was deleted since.
+    fn is_revoked(&self, dir: &Path, ledger: &Ledger) -> bool {
+        // A renewal replaces a damaged file, so that is not an error.
+        let in_file = read_serial(&cert_path(dir, &self.name)).ok();
+        let latest = in_file
+            .as_ref()
+            .or_else(|| ledger.issued_to(self.user?).last());
+        latest.is_some_and(|serial| ledger.is_revoked(self.authority.name, serial))
+    }
 }
 
 impl Certs {
     /// Issues certificates for these hosts and users, and renews the existing ones that are in the
-    /// [`RenewalScope`] of the request. Creates the CAs if there are none.
+    /// [`RenewalScope`] of the request. Creates the CAs and their lists if there are none.
     ///
     /// # Errors
     /// If an existing CA cannot be used, or a file cannot be written.
@@ -189,10 +278,25 @@ impl Certs {
         hosts: &[String],
         users: &[String],
     ) -> anyhow::Result<Certs> {
+        Certs::issue(dir, hosts, users, &[])
+    }
+
+    /// Like [`Certs::generate`]. Of the revoked users, only those in `reissued` get a certificate.
+    fn issue(
+        dir: &Path,
+        hosts: &[String],
+        users: &[String],
+        reissued: &[String],
+    ) -> anyhow::Result<Certs> {
         private::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let has_cas = cert_path(dir, "client-ca").exists() && cert_path(dir, "peer-ca").exists();
-        let client_ca = CertificateAuthority::open_or_create(dir, "client-ca")?;
-        let peer_ca = CertificateAuthority::open_or_create(dir, "peer-ca")?;
+        let has_cas = cert_path(dir, CLIENT_CA).exists() && cert_path(dir, PEER_CA).exists();
+        let client_ca = CertificateAuthority::open_or_create(dir, CLIENT_CA)?;
+        let peer_ca = CertificateAuthority::open_or_create(dir, PEER_CA)?;
+        let mut ledger = Ledger::read(dir)?;
+        let lists = [
+            RevocationList::read(&client_ca, &mut ledger)?,
+            RevocationList::read(&peer_ca, &mut ledger)?,
+        ];
 
         let existing_hosts = read_hosts(&dir.join("server.pem"))?;
         let existing_users = list_users(dir)?;
@@ -205,41 +309,77 @@ impl Certs {
         let hosts = merge_hosts(&existing_hosts, hosts);
         let users = merge_users(&existing_users, users)?;
 
-        // The issuer, name, user and hosts of each certificate.
-        let mut leaf_certificates = vec![
-            // The server certificate is also a client certificate, because etcd's servers connect
-            // to themselves.
-            (&client_ca, "server".to_owned(), None, hosts.as_slice()),
-            (&peer_ca, "peer".to_owned(), None, hosts.as_slice()),
-            // Without a common name, so that a server that presents it on behalf of its clients is
-            // not taken for a user.
-            (&client_ca, "client".to_owned(), None, &[]),
-        ];
-        for user in &users {
-            leaf_certificates.push((&client_ca, format!("user-{user}"), Some(user.as_str()), &[]));
-        }
-
         // The new contents wait in temporary files until `commit`, so that a full disk cannot leave
         // a certificate with the wrong key.
         let mut staged = StagedFiles::default();
-        let mut issued = Vec::new();
-        let mut not_renewed = Vec::new();
-        for (authority, name, user, hosts) in leaf_certificates {
-            if scope.includes(user, hosts) || !cert_path(dir, &name).exists() {
-                authority.issue(&mut staged, &name, user, hosts)?;
-                issued.push(name);
-            } else {
-                not_renewed.push(name);
+        let mut certs = Certs {
+            dir: dir.to_owned(),
+            hosts: hosts.clone(),
+            issued: Vec::new(),
+            not_renewed: Vec::new(),
+            notices: Vec::new(),
+        };
+        for leaf in Leaf::all(&client_ca, &peer_ca, &hosts, &users) {
+            if certs.admit(&leaf, &scope, reissued, &ledger)? {
+                let serial =
+                    leaf.authority
+                        .issue(&mut staged, &leaf.name, leaf.user, leaf.hosts)?;
+                if let Some(user) = leaf.user {
+                    ledger.record_issue(user, serial);
+                }
+                certs.issued.push(leaf.name);
             }
         }
-        staged.commit()?;
 
-        Ok(Certs {
-            dir: dir.to_owned(),
-            hosts,
-            issued,
-            not_renewed,
-        })
+        for list in lists {
+            certs
+                .notices
+                .extend(list.stage_if_outdated(&ledger, &mut staged)?);
+        }
+        ledger.commit_with(staged)?;
+        Ok(certs)
+    }
+
+    /// Decides whether to issue a certificate, and notes the reason for the summary.
+    ///
+    /// Fails for a revoked user who was asked for by name, except in a renewal of all certificates.
+    fn admit(
+        &mut self,
+        leaf: &Leaf<'_>,
+        scope: &RenewalScope<'_>,
+        reissued: &[String],
+        ledger: &Ledger,
+    ) -> anyhow::Result<bool> {
+        let is_in_scope = scope.includes(leaf.user, leaf.hosts);
+        let is_revoked = leaf.is_revoked(&self.dir, ledger);
+
+        if let Some(user) = leaf.user
+            && is_revoked
+            && !reissued.iter().any(|name| name == user)
+        {
+            let notice = format!(
+                "The user {user} is revoked, and gets no new certificate without --reissue."
+            );
+            ensure!(
+                !is_in_scope || matches!(scope, RenewalScope::All),
+                "{notice}"
+            );
+            self.notices.extend(is_in_scope.then_some(notice));
+            return Ok(false);
+        }
+
+        if !is_in_scope && cert_path(&self.dir, &leaf.name).exists() {
+            self.not_renewed.push(leaf.name.clone());
+            return Ok(false);
+        }
+
+        if is_revoked {
+            let name = &leaf.name;
+            self.notices.push(format!(
+                "{name}.pem was revoked. Its replacement has a new key, and is valid."
+            ));
+        }
+        Ok(true)
     }
 
     /// Says which certificates are new, and when a renewal is due.
@@ -336,156 +476,6 @@ impl Certs {
     }
 }
 
-/// A CA that keeps its own files and the certificates that it issues in one directory.
-struct CertificateAuthority {
-    dir: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
-    expires_at: SystemTime,
-}
-
-impl CertificateAuthority {
-    fn open_or_create(dir: &Path, name: &str) -> anyhow::Result<CertificateAuthority> {
-        let cert = cert_path(dir, name);
-        let key = key_path(dir, name);
-        if !cert.exists() && !key.exists() {
-            CertificateAuthority::create(dir, name)?;
-        }
-
-        let key_der =
-            pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
-        let key_pair = KeyPair::try_from(&key_der)
-            .with_context(|| format!("{} is not a private key", key.display()))?;
-
-        let (expires_at, key_matches) = inspect_certificate(&cert, |certificate| {
-            let unix_s = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
-            let key_matches = certificate.public_key().raw == key_pair.subject_public_key_info();
-            Ok((UNIX_EPOCH + Duration::from_secs(unix_s), key_matches))
-        })?;
-        ensure!(
-            key_matches,
-            "{} is not the key of {}",
-            key.display(),
-            cert.display()
-        );
-        ensure!(
-            expires_at > SystemTime::now(),
-            "{} has expired: move it and its key away, run this again, and distribute the new one",
-            cert.display()
-        );
-
-        Ok(CertificateAuthority {
-            dir: dir.to_owned(),
-            issuer: Issuer::from_ca_cert_der(&read_first_certificate(&cert)?, key_pair)
-                .with_context(|| format!("{} is not a CA certificate", cert.display()))?,
-            expires_at,
-        })
-    }
-
-    fn create(dir: &Path, name: &str) -> anyhow::Result<()> {
-        let key = KeyPair::generate()?;
-        let mut params = certificate_params(
-            Some(&format!("Quorate {name}")),
-            SystemTime::now() + DAY * CA_DAYS,
-        );
-        // A path length of 0 forbids intermediate CAs.
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-
-        let mut staged = StagedFiles::default();
-        stage_cert_and_key(&mut staged, dir, name, &params.self_signed(&key)?, &key)?;
-        staged.commit()
-    }
-
-    /// Issues a certificate for hosts or for a user. A user also gets a PKCS #12 file, which
-    /// browsers can import.
-    fn issue(
-        &self,
-        staged: &mut StagedFiles,
-        name: &str,
-        user: Option<&str>,
-        hosts: &[String],
-    ) -> anyhow::Result<()> {
-        let key = KeyPair::generate()?;
-        let mut params = certificate_params(
-            user,
-            self.expires_at
-                .min(SystemTime::now() + DAY * CERTIFICATE_DAYS),
-        );
-        params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !hosts.is_empty() {
-            params
-                .extended_key_usages
-                .push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
-
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        stage_cert_and_key(staged, &self.dir, name, &certificate, &key)?;
-
-        if let Some(user) = user {
-            let bundle = pkcs12::create_bundle(
-                &format!("Quorate {user}"),
-                certificate.der(),
-                key.serialized_der(),
-            )
-            .with_context(|| format!("cannot encrypt the key of {user}"))?;
-            let (bundle_path, password_path) = pkcs12_and_password_paths(&self.dir, name);
-            staged.write(&bundle_path, bundle.der, SECRET_FILE_MODE)?;
-            // The password is not printed, because the output ends up in logs.
-            staged.write(&password_path, bundle.password + "\n", SECRET_FILE_MODE)?;
-        }
-        Ok(())
-    }
-}
-
-fn certificate_params(common_name: Option<&str>, expires_at: SystemTime) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "Quorate");
-    if let Some(name) = common_name {
-        params.distinguished_name.push(DnType::CommonName, name);
-    }
-
-    params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
-    params.not_after = expires_at.into();
-    params
-}
-
-fn cert_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join(format!("{name}.pem"))
-}
-
-fn key_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join(format!("{name}-key.pem"))
-}
-
-/// The PKCS #12 file of a user, and the file with its password.
-fn pkcs12_and_password_paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
-    (
-        dir.join(format!("{name}.p12")),
-        dir.join(format!("{name}.password")),
-    )
-}
-
-fn stage_cert_and_key(
-    staged: &mut StagedFiles,
-    dir: &Path,
-    name: &str,
-    certificate: &rcgen::Certificate,
-    key: &KeyPair,
-) -> anyhow::Result<()> {
-    staged.write(&key_path(dir, name), key.serialize_pem(), SECRET_FILE_MODE)?;
-    staged.write(
-        &cert_path(dir, name),
-        certificate.pem(),
-        CERTIFICATE_FILE_MODE,
-    )
-}
-
 /// The local, existing and requested hosts, in this order and without duplicates.
 fn merge_hosts(existing: &[String], requested: &[String]) -> Vec<String> {
     let mut hosts: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
@@ -511,315 +501,4 @@ fn merge_users(existing: &[String], requested: &[String]) -> anyhow::Result<BTre
         );
     }
     Ok(users)
-}
-
-/// The hosts of a certificate, or none if the file does not exist.
-fn read_hosts(path: &Path) -> anyhow::Result<Vec<String>> {
-    if !path.exists() {
-        return Ok(Vec::new());
-    }
-
-    inspect_certificate(path, |certificate| {
-        let names = certificate.subject_alternative_name()?;
-        let names = names.iter().flat_map(|names| &names.value.general_names);
-        let hosts = names.map(|name| match name {
-            GeneralName::DNSName(name) => Ok((*name).to_owned()),
-            GeneralName::IPAddress(bytes) => Ok(decode_ip_address(bytes)?.to_string()),
-            other => bail!("{} is for {other}, which is not a host", path.display()),
-        });
-        hosts.collect()
-    })
-}
-
-/// The users who have certificates in this directory.
-fn list_users(dir: &Path) -> anyhow::Result<Vec<String>> {
-    let mut users = Vec::new();
-    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
-        let name = entry?.file_name();
-        let user = name
-            .to_str()
-            .and_then(|name| name.strip_prefix("user-")?.strip_suffix(".pem"));
-        // `user-NAME-key.pem` matches the pattern too, but only a certificate has a key beside it.
-        if let Some(user) = user
-            && key_path(dir, &format!("user-{user}")).exists()
-        {
-            users.push(user.to_owned());
-        }
-    }
-    Ok(users)
-}
-
-fn decode_ip_address(bytes: &[u8]) -> anyhow::Result<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
-    v4.or(v6).context("an address has 4 or 16 bytes")
-}
-
-/// Parses the first certificate in a file, and returns what `extract` takes from it.
-fn inspect_certificate<T>(
-    path: &Path,
-    extract: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let der = read_first_certificate(path)?;
-    let (_, certificate) = X509Certificate::from_der(&der)
-        .with_context(|| format!("{} is not a certificate", path.display()))?;
-    extract(&certificate)
-}
-
-fn read_first_certificate(path: &Path) -> anyhow::Result<pem::CertificateDer<'static>> {
-    let certificates =
-        pem::certificates(path).with_context(|| format!("cannot read {}", path.display()))?;
-    certificates.into_iter().next().context("no certificate")
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Arg, Args as _, Command};
-
-    use super::*;
-
-    #[test]
-    fn invalid_hosts_and_users_are_rejected() {
-        for good in [
-            "a",
-            "kv.example.com",
-            "10.0.0.1",
-            "::1",
-            "*.kv-node.quorate.svc",
-        ] {
-            assert_eq!(parse_host(good).as_deref(), Ok(good));
-        }
-
-        for bad in [
-            "",
-            "a:2379",
-            "https://a",
-            "*",
-            "*.kv-node",
-            "a b",
-            "*.*.example.com",
-        ] {
-            assert!(parse_host(bad).is_err(), "{bad:?}");
-        }
-
-        assert!(
-            parse_user("alice").is_ok()
-                && parse_user("").is_err()
-                && parse_user("../alice").is_err()
-        );
-    }
-
-    #[test]
-    fn the_certificates_of_all_users_are_renewed() {
-        let dir = tempfile::tempdir().unwrap();
-        Certs::generate(dir.path(), &[], &["alice".to_owned()]).unwrap();
-        let cert = cert_path(dir.path(), "user-alice");
-        let first = fs::read(&cert).unwrap();
-
-        Certs::generate(dir.path(), &[], &[]).unwrap();
-
-        assert_ne!(fs::read(&cert).unwrap(), first);
-        assert_eq!(list_users(dir.path()).unwrap().len(), 2, "alice and root");
-    }
-
-    fn words(text: &str) -> Vec<String> {
-        text.split_whitespace().map(str::to_owned).collect()
-    }
-
-    /// Runs the command, and returns the certificates of which it has replaced any file.
-    fn generate_and_list_replaced(dir: &Path, hosts: &str, users: &str) -> Vec<String> {
-        let paths = fs::read_dir(dir)
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        let before: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
-        Certs::generate(dir, &words(hosts), &words(users)).unwrap();
-
-        let mut names = BTreeSet::new();
-        for (contents, path) in before {
-            if fs::read(&path).unwrap() != contents {
-                names.insert(
-                    path.file_stem()
-                        .unwrap()
-                        .to_string_lossy()
-                        .replace("-key", ""),
-                );
-            }
-        }
-        names.into_iter().collect()
-    }
-
-    #[test]
-    fn a_certificate_for_a_user_replaces_no_other_files() {
-        const ALL: &str = "client peer server user-alice user-root";
-        for (hosts, users, expected) in [
-            ("", "bob", ""),
-            ("", "alice", "user-alice"),
-            ("a", "bob", ""),
-            ("b", "bob", "peer server"),
-            ("a", "alice", ALL),
-            ("a", "", ALL),
-        ] {
-            let dir = tempfile::tempdir().unwrap();
-            Certs::generate(dir.path(), &words("a"), &words("alice")).unwrap();
-
-            assert_eq!(
-                generate_and_list_replaced(dir.path(), hosts, users),
-                words(expected),
-                "{hosts:?} {users:?}"
-            );
-            assert_eq!(dir.path().join("user-bob.p12").exists(), users == "bob");
-        }
-    }
-
-    #[test]
-    fn a_new_ca_renews_all_certificates() {
-        let dir = tempfile::tempdir().unwrap();
-        Certs::generate(dir.path(), &[], &[]).unwrap();
-        for name in ["client-ca.pem", "client-ca-key.pem"] {
-            fs::remove_file(dir.path().join(name)).unwrap();
-        }
-
-        assert_eq!(
-            generate_and_list_replaced(dir.path(), "", "bob"),
-            words("client peer server user-root")
-        );
-    }
-
-    #[test]
-    fn a_user_cannot_be_named_after_the_key_of_another() {
-        let error = merge_users(&[], &words("root-key")).unwrap_err();
-        assert!(error.to_string().contains("user-root-key.pem"), "{error}");
-    }
-
-    #[test]
-    fn a_file_that_cannot_be_written_leaves_all_others_unchanged() {
-        let dir = tempfile::tempdir().unwrap();
-        Certs::generate(dir.path(), &[], &[]).unwrap();
-        // A directory takes the place of the temporary file for this certificate.
-        fs::create_dir(dir.path().join("user-root.pem.new")).unwrap();
-        let contents = || -> BTreeSet<_> {
-            let paths = fs::read_dir(dir.path())
-                .unwrap()
-                .map(|entry| entry.unwrap().path());
-            paths.map(|path| (fs::read(&path).ok(), path)).collect()
-        };
-        let before = contents();
-
-        Certs::generate(dir.path(), &[], &[]).unwrap_err();
-
-        assert_eq!(contents(), before);
-    }
-
-    #[test]
-    fn a_ca_without_its_key_is_not_replaced() {
-        let dir = tempfile::tempdir().unwrap();
-        Certs::generate(dir.path(), &[], &[]).unwrap();
-        let cert = cert_path(dir.path(), "peer-ca");
-        let key = key_path(dir.path(), "peer-ca");
-        let ca = fs::read(&cert).unwrap();
-
-        fs::rename(key_path(dir.path(), "client-ca"), &key).unwrap();
-        let error_text = || format!("{:#}", Certs::generate(dir.path(), &[], &[]).unwrap_err());
-        assert!(
-            error_text().contains("cannot read") && error_text().contains("client-ca-key.pem"),
-            "{}",
-            error_text()
-        );
-
-        fs::copy(&key, key_path(dir.path(), "client-ca")).unwrap();
-        let mismatch = error_text();
-        assert!(
-            mismatch.contains("peer-ca-key.pem is not the key of"),
-            "{mismatch}"
-        );
-
-        assert_eq!(fs::read(&cert).unwrap(), ca);
-    }
-
-    /// The manifests set the environment variable of each flag that `quorate certs` prints, and
-    /// contain no unknown variable.
-    #[test]
-    fn kubernetes_manifests_set_the_printed_flags() {
-        let tls_overlay = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
-        let programs = [
-            (
-                kv_node::cli::Args::augment_args(Command::new("node")),
-                NODE_FLAGS,
-            ),
-            (
-                loadbalancer::internals::AllFlags::augment_args(Command::new("balancer")),
-                BALANCER_FLAGS,
-            ),
-            (
-                webapp::internals::AllFlags::augment_args(Command::new("web")),
-                WEB_FLAGS,
-            ),
-        ];
-        let variable_of = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
-
-        // The overlay has one patch for each program, in the same order as `programs`.
-        for ((program, flags), patch) in programs.iter().zip(tls_overlay.split("- target:").skip(1))
-        {
-            for (flag, file) in *flags {
-                let arg = program
-                    .get_arguments()
-                    .find(|arg| arg.get_long() == flag.strip_prefix("--"));
-                let value = if file.is_empty() {
-                    "\"true\"".to_owned()
-                } else {
-                    format!("/certs/{file}")
-                };
-                let line = format!(
-                    "{{name: {}, value: {value}}}",
-                    arg.and_then(variable_of).unwrap()
-                );
-                assert!(patch.contains(&line), "{line}");
-            }
-        }
-
-        let supported_variables: Vec<String> = programs
-            .iter()
-            .flat_map(|(program, _)| program.get_arguments().filter_map(variable_of))
-            .collect();
-        let manifests = [
-            tls_overlay,
-            include_str!("../../deploy/kubernetes/base/kv-node.yaml"),
-            include_str!("../../deploy/kubernetes/front/loadbalancer.yaml"),
-            include_str!("../../deploy/kubernetes/front/webapp.yaml"),
-            include_str!("../../deploy/kubernetes/single/kustomization.yaml"),
-        ];
-        for rest in manifests.iter().flat_map(|text| text.split("{name: ")) {
-            let name = rest.split(',').next().unwrap_or_default();
-            assert!(
-                !name.starts_with("QUORATE_")
-                    || supported_variables
-                        .iter()
-                        .any(|supported| supported == name),
-                "{name}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_long_command_is_broken_before_flags() {
-        let words = [
-            "quorate node",
-            "--cert-file",
-            "a file",
-            "--client-cert-auth",
-        ]
-        .map(str::to_owned);
-        assert_eq!(
-            wrap_command(&words),
-            "  quorate node --cert-file 'a file' --client-cert-auth"
-        );
-
-        let mut long = words.to_vec();
-        long.extend(["--key-file".to_owned(), "k".repeat(80)]);
-        assert!(
-            wrap_command(&long).contains("auth \\\n    --key-file kkk"),
-            "{}",
-            wrap_command(&long)
-        );
-    }
 }

@@ -30,6 +30,11 @@ impl StagedFiles {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
+    /// Takes over the files of `later`, which `commit` moves into place after these.
+    pub(super) fn append(&mut self, mut later: StagedFiles) {
+        self.destinations.append(&mut later.destinations);
+    }
+
     /// Moves the temporary files into place, durably.
     ///
     /// A server that reloads its files meanwhile keeps its old certificate and key, because it

@@ -165,6 +165,33 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
     );
 }
 
+/// Earlier releases left revocations to OpenSSL, with the same list.
+#[test]
+fn certs_command_and_openssl_respect_each_others_revocations() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"quorate certs . --user alice,bob,carol
+        printf '%s\n' [ca] default_ca=c [c] certificate=client-ca.pem private_key=client-ca-key.pem database=index \
+            default_md=sha256 default_crl_days=1 crl_extensions=x [x] authorityKeyIdentifier=keyid >crl.cnf
+        touch index
+        check() { openssl verify -crl_check -CAfile client-ca.pem -CRLfile client-crl.pem "${@:2}" "user-$1.pem" 2>&1; }
+        check alice
+
+        quorate certs . --revoke bob
+        [[ $(check bob) == *'certificate revoked'* ]]
+
+        # OpenSSL does not know about bob, and drops him from the list.
+        openssl ca -config crl.cnf -revoke user-alice.pem
+        openssl ca -config crl.cnf -gencrl -out client-crl.pem
+        [[ $(quorate certs .) == *'alice is revoked'*'bob is revoked'*'client-crl.pem has changed'* ]]
+        for user in alice bob; do [[ $(check $user) == *'certificate revoked'* ]]; done
+        check carol -attime $(($(date +%s) + 300 * 86400))
+
+        quorate certs . --reissue alice
+        check alice"#;
+
+    run_script(dir.path(), script).unwrap();
+}
+
 /// Some CAs issue certificates either for servers or for clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_use_a_separate_peer_client_certificate() {
