@@ -12,6 +12,7 @@ mapfile -d '' -t steps < <(code_blocks sh <"$page")
 for step in "${steps[@]}"; do
     case $step in
         '' | 'sudo apt install '*) ;;
+        *'--revoke alice'*) on_your_machine "quorate certs certs --user alice"; on_your_machine "$step" ;;
         '# On your machine'*) on_your_machine "$step" ;;
         '# On each server, after step 2'*) on_your_machine "${steps[1]}"; on_each_server "$step" ;;
         '# On one server'*) on_servers 2 "$step" ;;
@@ -31,6 +32,15 @@ served_certificate() {
 }
 for server in 1 2 3; do
     until [ "$(served_certificate)" = "$(openssl x509 -in certs/server.pem)" ]; do sleep 0.2; done
+done
+
+echo 'waiting for the revocation'
+for server in 1 2 3; do
+    until grep -q 'certificate has been revoked' "127.0.0.$server/journal"; do
+        curl -s -o /dev/null --cacert certs/client-ca.pem --cert certs/user-alice.pem --key certs/user-alice-key.pem \
+            "https://127.0.0.$server:$port/version" || true
+        sleep 0.2
+    done
 done
 
 echo 'opening the console'
