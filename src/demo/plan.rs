@@ -413,7 +413,7 @@ mod tests {
              --advertise-client-urls http://127.0.0.1:5020 --listen-peer-urls http://127.0.0.1:5021 \
              --initial-advertise-peer-urls http://127.0.0.1:5021 \
              --initial-cluster n1=http://127.0.0.1:5011,n2=http://127.0.0.1:5021 --initial-cluster-state new \
-             --archive=file:///data/archive --archive-retention=1h"
+             --compact-when-full --archive=file:///data/archive --archive-retention=1h"
         );
     }
 }

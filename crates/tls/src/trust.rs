@@ -17,7 +17,8 @@ mod chain;
 // The tests of the published package have neither `testing` nor quorate-fuzzing.
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 pub mod fuzz;
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 mod revocation_tests;
 
 use std::{cell::RefCell, env, path::Path, sync::Arc};

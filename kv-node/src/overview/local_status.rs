@@ -29,6 +29,7 @@ use super::{
 use crate::{
     cluster::control::MembershipHandler,
     consensus::{health::limits, peer::network::Network},
+    node::maintenance::compaction::CompactionPolicy,
     runtime::blocking::block_in_place,
 };
 
@@ -180,7 +181,7 @@ impl Overview {
         });
 
         let trend = self.0.trend.lock();
-        let is_uncompacted = !environment.has_auto_compaction && trend.is_uncompacted(sample);
+        let is_uncompacted = environment.compaction.is_none() && trend.is_uncompacted(sample);
         Evidence {
             member_id: format!("{:x}", node.identity().member_id),
             unix_ms: node.unix_ms(),
@@ -213,6 +214,7 @@ impl Overview {
                 .peer_logs
                 .campaign_blocker()
                 .map(|id| format!("{id:x}")),
+            compacts_when_full: environment.compaction == Some(CompactionPolicy::WhenFull),
             kept_history: kept_history(node.store(), node.unix_ms()),
             uncompacted_revisions: if is_uncompacted {
                 count_kept_revisions(node.store(), revision, sample.compacted_revision)

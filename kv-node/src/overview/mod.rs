@@ -57,6 +57,7 @@ use crate::{
     consensus::peer::{network::Network, resolver::CachingResolver},
     data_dir::quota::FreeBytesFn,
     node::Node,
+    node::maintenance::compaction::CompactionPolicy,
     runtime::resources::Resources,
     security::tls::LoadedTls,
     telemetry::instruments::StageAges,
@@ -95,8 +96,8 @@ pub(crate) struct NodeEnvironment {
     pub(crate) certificates: LoadedTls,
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,
-    /// Whether auto-compaction is enabled.
-    pub(crate) has_auto_compaction: bool,
+    /// `None` without auto-compaction.
+    pub(crate) compaction: Option<CompactionPolicy>,
 }
 
 /// Monitors the cluster from this node. Clones share the same state.

@@ -57,6 +57,9 @@ pub(super) struct Evidence {
     pub(super) growth: GrowthRates,
     /// The number of revisions in the history if nothing compacts them, and otherwise 0.
     pub(super) uncompacted_revisions: u64,
+    /// Whether `--compact-when-full` is in effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) compacts_when_full: bool,
     /// `None` while no revision has a recorded time, and before release 0.1.6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept_history: Option<KeptHistory>,

@@ -9,13 +9,16 @@ use super::{
     input::{DiagnosisInput, ReportingMember},
 };
 use crate::{
-    consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::format_size,
+    consensus::health::limits, data_dir::quota::FREE_BYTES_MIN,
+    node::maintenance::compaction::KEPT_PERIOD, overview::units::format_size,
 };
 
 /// Below this much free space, a disk is reported regardless of the forecast.
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast looks ahead at most this many times the period over which growth was observed.
 const FORECAST_HORIZON_FACTOR: u64 = 12;
+/// Growth is observed for an hour. A longer period means that the process was paused.
+const OBSERVED_MS_MAX: u64 = 60 * 60 * 1000;
 /// A shorter period says nothing about the long term, because it may be that of an import.
 const LONG_TERM_PERIOD_MIN_MS: u64 = 30 * 60 * 1000;
 
@@ -142,11 +145,8 @@ fn describe_forecast(
     remaining_bytes: u64,
     bytes_per_s: f64,
 ) -> Option<String> {
-    let horizon_ms = reporter
-        .evidence
-        .growth
-        .observed_ms
-        .saturating_mul(FORECAST_HORIZON_FACTOR);
+    let observed_ms = reporter.evidence.growth.observed_ms.min(OBSERVED_MS_MAX);
+    let horizon_ms = observed_ms * FORECAST_HORIZON_FACTOR;
     let full_in_ms = 1000.0 * remaining_bytes as f64 / bytes_per_s;
     (full_in_ms < horizon_ms as f64).then(|| {
         format!(
@@ -217,10 +217,18 @@ fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
         format_size(node.quota_bytes),
         estimate.unwrap_or_default()
     );
-    (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some()).then(|| {
+    let fills_up_soon = forecast.is_some() && !can_compaction_keep_up(fullest);
+    (percent >= limits::QUOTA_PERCENT_MAX || fills_up_soon).then(|| {
         Finding::warning(Code::QuotaFillsUp, text, RAISE_QUOTA_ADVICE)
             .with_compaction(node.revision)
     })
+}
+
+/// Whether `--compact-when-full` may stop the growth, because the history that it always keeps fits
+/// into the quota. If the current data leaves no room for that, the usage itself causes a finding.
+fn can_compaction_keep_up(reporter: ReportingMember<'_>) -> bool {
+    let kept_bytes = reporter.evidence.growth.store_bytes_per_s * KEPT_PERIOD.as_secs_f64();
+    reporter.evidence.compacts_when_full && kept_bytes < reporter.node.quota_bytes as f64
 }
 
 fn check_free_space(reporter: ReportingMember<'_>) -> Option<Finding> {

@@ -558,6 +558,35 @@ fn nearly_full_or_quickly_filling_quota_is_reported() {
 }
 
 #[test]
+fn growth_that_compaction_will_stop_is_not_reported() {
+    let diagnose = |compacts_when_full, bytes_per_s| {
+        let mut fixture = TestCluster::new(3);
+        fixture.node_mut(0).db_used_bytes = 700 << 20;
+        let evidence = fixture.evidence_mut(0);
+        evidence.compacts_when_full = compacts_when_full;
+        evidence.growth.store_bytes_per_s = bytes_per_s;
+        evidence.growth.observed_ms = 3_600_000;
+        fixture.diagnosis()
+    };
+
+    // The quota of 1000 MiB holds a day of writes at 12,100 bytes per second.
+    assert_eq!(diagnose(false, 10_000.0), "quota-fills-up");
+    assert_eq!(diagnose(true, 10_000.0), "");
+    assert_eq!(diagnose(true, 15_000.0), "quota-fills-up");
+}
+
+#[test]
+fn a_long_pause_does_not_extend_the_forecast() {
+    let diagnosis = diagnose_after(|fixture| {
+        let growth = &mut fixture.evidence_mut(0).growth;
+        growth.store_bytes_per_s = 100.0;
+        growth.observed_ms = 30 * 24 * 3_600_000;
+    });
+
+    assert_eq!(diagnosis, "");
+}
+
+#[test]
 fn compaction_follows_a_harmless_remedy_and_a_warning() {
     let causes: [fn(&mut TestCluster); 4] = [
         |fixture| fixture.node_mut(1).db_used_bytes = 900 << 20,

@@ -571,7 +571,7 @@ impl Running {
             name_resolver: self.settings.name_resolver.clone(),
             certificates: self.tls.clone(),
             settings: self.settings.cluster_wide_flags(),
-            has_auto_compaction: self.settings.compaction_policy().is_some(),
+            compaction: self.settings.compaction_policy(),
         }
     }
 

@@ -16,6 +16,7 @@ use kv_core::{Command, Compact};
 use tokio::time::Instant;
 
 use self::observed::{ObservedRevisions, SAMPLES_FILE};
+pub(crate) use self::when_full::KEPT_PERIOD;
 use super::retention::Retention;
 use crate::{
     consensus::raft::leader::Leader,
@@ -42,7 +43,7 @@ pub(crate) async fn run(node: Node, policy: CompactionPolicy, dir: PathBuf, unix
             run_on_schedule(Compactor::new(node, retention, &dir, unix_time).await).await
         }
         CompactionPolicy::WhenFull => {
-            let retention = Retention::Period(when_full::KEPT_PERIOD);
+            let retention = Retention::Period(KEPT_PERIOD);
             when_full::run(Compactor::new(node, retention, &dir, unix_time).await).await
         }
     }

@@ -10,7 +10,7 @@ use super::Compactor;
 use crate::runtime::blocking::spawn_blocking;
 
 /// The history that is always kept, so that a runaway loop cannot destroy what an undo needs.
-pub(super) const KEPT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const KEPT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 /// History is discarded while the store uses at least this much of its quota. The rest is for the
 /// writes of a day, and keeps the store below the level at which `status` warns.
 const FULL_PERCENT: u64 = 75;
