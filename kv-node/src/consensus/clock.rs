@@ -35,8 +35,6 @@ struct ClockState {
     base_time: Duration,
     /// The term of the last applied entry.
     applied_term: u64,
-    /// The term that was applied before `applied_term`.
-    previous_term: u64,
     /// The last term in which this node created a timestamp.
     stamped_term: Option<u64>,
 }
@@ -48,7 +46,6 @@ impl ClusterClock {
             base_ms: 0,
             base_time: monotonic(),
             applied_term: 0,
-            previous_term: 0,
             stamped_term: None,
         };
         ClusterClock {
@@ -57,19 +54,9 @@ impl ClusterClock {
         }
     }
 
-    /// Called by the state machine for each term: the last applied entry is from `term`.
+    /// Called by the state machine: the last applied entry is from `term`.
     pub(crate) fn set_applied_term(&self, term: u64) {
-        let mut state = self.state.lock();
-        if state.applied_term != term {
-            state.previous_term = std::mem::replace(&mut state.applied_term, term);
-        }
-    }
-
-    /// For the leader of `term`, the latest earlier term with a committed entry. `None` unless the
-    /// last applied entry is from `term`.
-    pub(crate) fn term_before(&self, term: u64) -> Option<u64> {
-        let state = self.state.lock();
-        (state.applied_term == term).then_some(state.previous_term)
+        self.state.lock().applied_term = term;
     }
 
     /// Called by the state machine: it has applied a timestamp from the leader of `term`, and the

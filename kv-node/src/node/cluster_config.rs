@@ -84,7 +84,7 @@ impl AppliedClusterConfig {
             cluster_config.incarnation = rand::random();
         }
         cluster_config.serial += 1;
-        cluster_config.lease_checkpoint_term = None;
+        cluster_config.lease_checkpoint_term_id = None;
         change(&mut cluster_config);
 
         Amendment {

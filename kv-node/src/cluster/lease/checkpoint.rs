@@ -8,7 +8,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{keeper::LeaseKeeper, ledger::is_long};
 use crate::{
-    consensus::write::propose::Proposer,
+    consensus::{raft::term_history::TermHistory, write::propose::Proposer},
     format::{protocol::Feature, types::AppliedClusterConfig},
 };
 
@@ -23,6 +23,7 @@ pub(super) struct LeaseCheckpointer {
     pub(super) keeper: LeaseKeeper,
     pub(super) proposer: Proposer,
     pub(super) cluster_config: watch::Receiver<AppliedClusterConfig>,
+    pub(super) term_history: TermHistory,
 }
 
 impl LeaseCheckpointer {
@@ -74,9 +75,10 @@ impl LeaseCheckpointer {
             return Some(());
         }
 
-        if config.lease_checkpoint_term != Some(term) {
+        let term_id = self.term_history.id_of_term(term);
+        if config.lease_checkpoint_term_id != term_id {
             let amendment =
-                config.prepare_amendment(|config| config.lease_checkpoint_term = Some(term));
+                config.prepare_amendment(|config| config.lease_checkpoint_term_id = term_id);
             let amendment = LogCommand::Amend(amendment);
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
             let outcome = self

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     cluster::leader_transfer::LeaderTransfer,
-    consensus::write::propose::Proposer,
+    consensus::{raft::term_history::TermHistory, write::propose::Proposer},
     format::{protocol::Feature, types::AppliedClusterConfig},
 };
 
@@ -61,6 +61,7 @@ pub(crate) struct LeaseExpirer {
     pub(crate) proposer: Proposer,
     pub(crate) leader_transfer: LeaderTransfer,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
+    pub(crate) term_history: TermHistory,
 }
 
 impl LeaseExpirer {
@@ -70,6 +71,7 @@ impl LeaseExpirer {
             keeper: self.keeper.clone(),
             proposer: self.proposer.clone(),
             cluster_config: self.cluster_config.clone(),
+            term_history: self.term_history.clone(),
         };
 
         tokio::select! {
@@ -240,9 +242,9 @@ impl LeaseExpirer {
             .await
             .ok()?;
 
-        let previous_term = self.keeper.clock.term_before(term)?;
+        let checkpoint = self.cluster_config.borrow().lease_checkpoint_term_id;
         let has_checkpoint =
-            self.cluster_config.borrow().lease_checkpoint_term == Some(previous_term);
+            checkpoint.is_some_and(|id| self.term_history.has_only_tagged_terms_after(id));
         let ids: Vec<i64> = self.keeper.with_ledger(term, |ledger, state, _| {
             let keeps_long = ledger.are_long_deadlines_exact.unwrap_or(has_checkpoint);
             let is_kept = |id: &i64| keeps_long && state.lease(*id).is_some_and(is_long);

@@ -88,6 +88,10 @@ impl LeaseLedger {
         let lease = state.lease(id)?;
         Some(if self.has_restarted_leases {
             self.deadline_ms(id, lease).saturating_sub(now_ms)
+        } else if is_long(lease) && self.are_long_deadlines_exact != Some(false) {
+            // The lease gets at least this much, whether or not it is restarted.
+            let remaining_ms = lease.expires_at_ms.saturating_sub(now_ms);
+            remaining_ms.max(LONG_LEASE_GRACE_MS)
         } else {
             // The previous leader may have renewed the lease a moment ago.
             ttl_ms(lease)

@@ -47,10 +47,11 @@
 //! makes its replicated deadline exact. A new leader can leave that deadline as it is, provided
 //! that no earlier leader has renewed the lease in memory, as those of earlier releases do.
 //!
-//! A leader vouches for that by writing its term into the cluster's configuration, once it has
-//! restarted the long leases or has found that it need not. The next leader skips their restart
-//! only if the last term before its own is that term. A term without a committed entry does not
-//! count, because its leader has passed no read barrier, and so has acknowledged no renewal.
+//! A leader vouches for that by writing the ID of its term into the cluster's configuration, once
+//! it has restarted the long leases or has found that it need not. A later leader skips their
+//! restart only if the IDs of all terms since then have the tag that earlier releases lack
+//! (`format::types::term_id`). A term without a committed entry does not count, because its leader
+//! has passed no read barrier, and so has acknowledged no renewal.
 //!
 //! # Mixed releases
 //!

@@ -360,10 +360,7 @@ impl StateMachine {
             self.clock
                 .apply_timestamp(term, self.store.with_state(State::clock_ms));
         }
-        let term_of = |(entry, _): &EntryResponder<TypeConfig>| position(&entry.log_id).term;
-        for entries_of_term in batch.chunk_by(|left, right| term_of(left) == term_of(right)) {
-            self.clock.set_applied_term(term_of(&entries_of_term[0]));
-        }
+        self.clock.set_applied_term(self.applied_term());
         let mut commands = entries.iter().flat_map(|(_, command)| command);
         self.lease_metrics
             .record_outcomes(commands.clone(), &outcomes);

@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 use crate::format::{
     entry::{self, TermStart},
-    types::{LogSummary, TermRecord, Vote},
+    types::{LogSummary, TermRecord, Vote, term_id},
 };
 
 /// The value of [`TermHistory::followed_term_id`] before this node has admitted a leader whose
@@ -141,11 +141,15 @@ impl HistoryState {
     }
 
     /// Returns the ID of the term in which this node was elected. The first such ID becomes the
-    /// cluster's lineage ID.
+    /// cluster's lineage ID, so all its bits are random.
     fn ensure_local_term_id(&mut self) -> u64 {
-        let id = *self
-            .local_term_id
-            .get_or_insert_with(|| rand::random::<u64>().max(1));
+        let id = *self.local_term_id.get_or_insert_with(|| {
+            let random_bits = rand::random::<u64>().max(1);
+            match self.log.lineage {
+                None => random_bits,
+                Some(_) => term_id::with_tag(random_bits),
+            }
+        });
         self.log.lineage.get_or_insert(id);
         id
     }
@@ -230,6 +234,20 @@ impl TermHistory {
     pub(crate) fn lineage(&self) -> Option<u64> {
         let state = self.0.state.lock();
         state.configured_lineage.or(state.log.lineage)
+    }
+
+    /// The ID of a term that has entries in this node's log.
+    pub(crate) fn id_of_term(&self, term: u64) -> Option<u64> {
+        self.0.state.lock().log.record_for_term(term)?.id
+    }
+
+    /// Whether the log has the term with this ID, and the IDs of all later terms have the tag.
+    pub(crate) fn has_only_tagged_terms_after(&self, id: u64) -> bool {
+        let state = self.0.state.lock();
+        let mut ids_from_latest = state.log.terms.iter().rev().map(|record| record.id);
+        let end = ids_from_latest
+            .find(|later| *later == Some(id) || !later.is_some_and(term_id::has_tag));
+        end == Some(Some(id))
     }
 
     /// The summary that describes this node's log for the whole of a term that it leads. `None` if
@@ -565,6 +583,20 @@ mod tests {
         };
         history.record_applied(Position::new(1, 2));
         history
+    }
+
+    #[test]
+    fn a_term_of_an_earlier_release_interrupts_the_tagged_terms() {
+        let [first, third, fourth] = [1, 3, 4].map(|term| term_id::with_tag(term << 32));
+        let untagged = 7;
+        let history = TermHistory::default();
+        let log = [(0, 0), (1, first), (2, untagged), (3, third), (4, fourth)];
+        history.0.state.lock().log = summary(&log, COMMIT_INDEX);
+
+        assert!(history.has_only_tagged_terms_after(fourth));
+        assert!(history.has_only_tagged_terms_after(untagged));
+        assert!(!history.has_only_tagged_terms_after(first));
+        assert!(!history.has_only_tagged_terms_after(term_id::with_tag(0)));
     }
 
     /// The summary of a leader of term 2, with term ID 8, that has the first `entries` entries of

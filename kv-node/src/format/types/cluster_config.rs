@@ -65,10 +65,10 @@ pub(crate) struct ClusterConfig {
     /// `node::token_salt`). It must not leave the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_salt: Option<Secret>,
-    /// A term in which the replicated deadlines of long leases are exact, see `cluster::lease`. Any
-    /// other amendment clears it, because that may change the cluster's role.
+    /// The ID of a term in which the replicated deadlines of long leases are exact, see
+    /// `cluster::lease`. Any other amendment clears it, because that may change the cluster's role.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub lease_checkpoint_term: Option<u64>,
+    pub lease_checkpoint_term_id: Option<u64>,
 }
 
 /// A committed entry in the log of a standby's source.

@@ -13,6 +13,7 @@ mod cluster_config;
 pub(crate) mod log_summary;
 mod member;
 mod point;
+pub(crate) mod term_id;
 
 use crate::format::{self, FormatError};
 // An `Attempt` is the result of one try to propose a command.

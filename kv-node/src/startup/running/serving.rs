@@ -437,6 +437,7 @@ impl Running {
             proposer: inner.proposer.clone(),
             leader_transfer: inner.leader_transfer.clone(),
             cluster_config: inner.cluster_config.clone(),
+            term_history: self.term_history.clone(),
         };
         tasks::spawn(node, "lease-expiry", expiry.run());
         tasks::spawn(

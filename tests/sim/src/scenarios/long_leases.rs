@@ -75,6 +75,28 @@ fn a_long_lease_ends_a_ttl_after_its_last_renewal() {
     });
 }
 
+/// No leader has time to write a checkpoint, as when members are stopped one after another.
+#[test]
+fn a_long_lease_keeps_its_remaining_time_through_short_terms() {
+    simulate(async |world| {
+        let mut fixture = Fixture::start(world).await;
+        fixture.nodes[0].grant_lease(LEASE_ID, TTL_S).await;
+        fixture.pass_a_day().await;
+        let expected = Some(DAY * (TTL_DAYS - 1));
+
+        for _ in 0..5 {
+            let leader = wait_for_leader(&fixture.nodes).await;
+            let successor = &fixture.nodes[(leader + 1) % fixture.nodes.len()];
+            fixture.nodes[leader].transfer_leadership(successor).await;
+            assert_eq!(successor.remaining_ttl(LEASE_ID).await, expected);
+        }
+        let restart_all_members = 2;
+        fixture.change_leader(restart_all_members).await;
+
+        assert_eq!(fixture.nodes[0].remaining_ttl(LEASE_ID).await, expected);
+    });
+}
+
 #[test]
 fn a_long_lease_that_runs_out_without_a_leader_can_still_be_renewed() {
     simulate(async |world| {
