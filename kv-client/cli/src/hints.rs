@@ -195,6 +195,10 @@ fn client_error_hint(message: &str) -> Option<&'static str> {
             "use the client port of a node or balancer, 2379 by default",
         ),
         (
+            "invalid auth token",
+            "log in again; a JWT is valid only between its nbf and its exp, by the server's clock",
+        ),
+        (
             "Active Alarm",
             "writes are rejected until the cause is fixed: `status` shows the member and what to do",
         ),
