@@ -27,6 +27,8 @@ const FREE_DISK_ADVICE: &str =
 
 const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, --auto-compaction-retention limits the history, and with it undo and revert, to a period, and --compact-when-full to what fits.";
 
+const RAISE_QUOTA_DESPITE_COMPACTION_ADVICE: &str = "--compact-when-full is on, but it discards only history that is certainly more than a day old, which can take a day. To keep all data, raise --quota-backend-bytes on all members.";
+
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let alarms = input
         .cluster
@@ -74,6 +76,15 @@ pub(super) fn adapt_advice_for_standby(findings: &mut [Finding]) {
     }
 }
 
+fn quota_advice(input: &DiagnosisInput<'_>) -> &'static str {
+    let mut reporters = input.reporters().peekable();
+    if reporters.peek().is_some() && reporters.all(|member| member.evidence.compacts_when_full) {
+        RAISE_QUOTA_DESPITE_COMPACTION_ADVICE
+    } else {
+        RAISE_QUOTA_ADVICE
+    }
+}
+
 /// The finding for a member's `NOSPACE` alarm, which means either a full disk or a full quota.
 fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
     let name = input.member_name(id);
@@ -93,7 +104,10 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
         format!(
             "{name} has used up its quota{quota}, which counts keys and values before compression, or their memory. Writes are rejected."
         ),
-        format!("The alarm ends automatically once there is space. {RAISE_QUOTA_ADVICE}"),
+        format!(
+            "The alarm ends automatically once there is space. {}",
+            quota_advice(input)
+        ),
     );
 
     // Another member's quota only helps if this member's data would fit into it.
@@ -219,7 +233,7 @@ fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
     );
     let fills_up_soon = forecast.is_some() && !can_compaction_keep_up(fullest);
     (percent >= limits::QUOTA_PERCENT_MAX || fills_up_soon).then(|| {
-        Finding::warning(Code::QuotaFillsUp, text, RAISE_QUOTA_ADVICE)
+        Finding::warning(Code::QuotaFillsUp, text, quota_advice(input))
             .with_compaction(node.revision)
     })
 }
@@ -279,7 +293,7 @@ fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
         Finding::warning(
             Code::NeverCompacted,
             format!("The history is not being compacted: {revisions} revisions are kept, and they count towards the quota"),
-            "To keep all of it, make sure that --quota-backend-bytes leaves room for it. To keep a period, start all members with --auto-compaction-retention, such as 1h: older changes can then no longer be undone or reverted.",
+            "To keep all of it, make sure that --quota-backend-bytes leaves room for it. To keep as much as fits, start all members with --compact-when-full. To keep a period, use --auto-compaction-retention, such as 1h: older changes can then no longer be undone or reverted.",
         )
         .with_compaction(node.revision)
     })

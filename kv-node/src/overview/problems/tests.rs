@@ -576,6 +576,18 @@ fn growth_that_compaction_will_stop_is_not_reported() {
 }
 
 #[test]
+fn the_remedy_does_not_suggest_a_compaction_mode_that_is_on() {
+    let mut fixture = TestCluster::new(3);
+    fixture.node_mut(0).db_used_bytes = 850 << 20;
+    for member in 0..3 {
+        fixture.evidence_mut(member).compacts_when_full = true;
+    }
+
+    let remedy = fixture.findings().remove(0).problem.fix;
+    assert!(remedy.starts_with("--compact-when-full is on"), "{remedy}");
+}
+
+#[test]
 fn a_long_pause_does_not_extend_the_forecast() {
     let diagnosis = diagnose_after(|fixture| {
         let growth = &mut fixture.evidence_mut(0).growth;

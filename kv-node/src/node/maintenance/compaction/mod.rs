@@ -176,9 +176,11 @@ impl Compactor {
         let command = Command::Compact(Compact { revision });
         let deadline = Instant::now() + self.node.limits().request_timeout;
         match self.node.propose(command, deadline).await {
-            Ok(outcome) => {
-                tracing::info!(revision, result = ?outcome.result, "auto-compaction finished")
-            }
+            Ok(outcome) => match outcome.result {
+                Ok(_) => tracing::info!(revision, "auto-compaction finished"),
+                // A client may have compacted further meanwhile.
+                Err(reason) => tracing::info!(revision, %reason, "auto-compaction was rejected"),
+            },
             Err(error) => tracing::warn!(%error, revision, "auto-compaction failed"),
         }
     }

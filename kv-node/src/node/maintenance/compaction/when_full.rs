@@ -61,8 +61,8 @@ pub(super) async fn run(mut compactor: Compactor) {
     }
 }
 
-/// Whether no compacted revision takes space any more. An open snapshot, or an archive that is
-/// behind, keeps them. A further compaction would then destroy history and free nothing.
+/// Whether no compacted revision takes space any more. An open snapshot, for example,
+/// keeps them. A further compaction would then destroy history and free nothing.
 async fn is_swept(store: &Store) -> bool {
     let store = store.clone();
     let step = spawn_blocking(move || retained::sweep_step(&store)).await;
