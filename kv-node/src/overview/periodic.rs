@@ -145,6 +145,8 @@ impl PublishedFindings {
             metrics::set_finding(code.name(), culprit, is_active);
         }
         self.confirmed.retain(|key| current.contains_key(key));
+        let members = &merged.cluster.members;
+        metrics::forget_former_members(|name| members.iter().any(|member| member.name == name));
 
         let previously_seen = std::mem::take(&mut self.unconfirmed);
         for (key, finding) in current {

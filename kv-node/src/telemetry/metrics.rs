@@ -2,7 +2,6 @@
 //! `crate::api` adds its own.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -14,7 +13,6 @@ use std::{
 use kv_proto::Method;
 use metrics::{Counter, Histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use parking_lot::Mutex;
 
 use super::{catalog, durations, scrub};
 
@@ -31,8 +29,6 @@ const DURATION_BUCKETS: [f64; 17] = [
 
 /// Upper bounds for the TTLs of leases, in seconds: etcd's, up to 97 days.
 const TTL_BUCKETS: [f64; 24] = exponential_buckets(1.0);
-/// Upper bounds for round trips between members, in seconds: etcd's, up to 3.3 s.
-const ROUND_TRIP_BUCKETS: [f64; 16] = exponential_buckets(0.000_1);
 
 /// Upper bounds for reads of the store, in seconds: etcd's, up to 52 s.
 const RANGE_BUCKETS: [f64; 20] = exponential_buckets(0.000_1);
@@ -44,7 +40,7 @@ const CALL_BUCKETS: [f64; 11] = [
 ];
 
 /// Bounds that are each twice the one before.
-const fn exponential_buckets<const COUNT: usize>(first: f64) -> [f64; COUNT] {
+pub(super) const fn exponential_buckets<const COUNT: usize>(first: f64) -> [f64; COUNT] {
     let mut bounds = [first; COUNT];
     let mut index = 1;
     while index < COUNT {
@@ -65,12 +61,11 @@ static RECORDER_HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// installed its own recorder, that one stays, and `/metrics` does not show its metrics.
 pub(crate) fn install() {
     RECORDER_HANDLE.get_or_init(|| {
-        let buckets: [(_, &[f64]); 6] = [
+        let buckets: [(_, &[f64]); 5] = [
             (Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS),
             (Matcher::Full(catalog::WATCH_LOOP_WATCH_STREAM_DURATION_PER_EVENT.name().into()), &DURATION_BUCKETS),
             (Matcher::Full(catalog::SERVER_RANGE_DURATION.name().into()), &RANGE_BUCKETS),
             (Matcher::Full(catalog::LEASE_TTL.name().into()), &TTL_BUCKETS),
-            (Matcher::Full(catalog::NETWORK_PEER_ROUND_TRIP_TIME.name().into()), &ROUND_TRIP_BUCKETS),
             (Matcher::Full(catalog::GRPC_SERVER_HANDLING.name().into()), &CALL_BUCKETS),
         ];
         let mut buckets = buckets.into_iter();
@@ -121,31 +116,6 @@ fn register_process_metrics() {
     }
 }
 
-/// Records a heartbeat from the leader `from` to another member: its round trip, if it was
-/// answered.
-pub(crate) fn record_heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
-    let from = format!("{from:x}");
-    let to = format!("{to:x}");
-    let is_active = if round_trip.is_some() { 1.0 } else { 0.0 };
-    catalog::NETWORK_ACTIVE_PEERS
-        .with_labels([from, to.clone()])
-        .set(is_active);
-
-    match round_trip {
-        Some(duration) => catalog::NETWORK_PEER_ROUND_TRIP_TIME
-            .with_labels([to])
-            .record(duration),
-        None => {
-            catalog::NETWORK_PEER_SENT_FAILURES
-                .with_labels([to])
-                .increment(1);
-            catalog::SERVER_HEARTBEAT_SEND_FAILURES
-                .handle()
-                .increment(1);
-        }
-    }
-}
-
 /// Counts a linearizable read whose read index was slow to arrive or, with `is_failed`, never did.
 pub(crate) fn record_late_read_index(is_failed: bool) {
     let metric = if is_failed {
@@ -185,9 +155,6 @@ pub(crate) fn slow_applies() -> Counter {
     catalog::SERVER_SLOW_APPLY.handle()
 }
 
-/// The most members whose bytes are counted separately. Far more than a cluster has.
-const MEMBERS_MAX: usize = 256;
-
 /// Counts the bytes of gRPC messages from and to clients, or another member.
 #[derive(Debug)]
 pub(crate) struct TrafficCounters {
@@ -198,38 +165,17 @@ pub(crate) struct TrafficCounters {
 }
 
 impl TrafficCounters {
-    /// The counters for another member; `None` if there are too many.
-    pub(crate) fn for_member(id: u64) -> Option<&'static TrafficCounters> {
-        static MEMBERS: Mutex<BTreeMap<u64, &'static TrafficCounters>> =
-            Mutex::new(BTreeMap::new());
-        let mut members = MEMBERS.lock();
-        if let Some(existing) = members.get(&id) {
-            return Some(existing);
-        }
-        if members.len() >= MEMBERS_MAX {
-            return None;
-        }
-
-        install();
-        let name = format!("{id:x}");
-        let traffic: &TrafficCounters = Box::leak(Box::new(TrafficCounters {
-            received: catalog::NETWORK_PEER_RECEIVED_BYTES.with_labels([name.clone()]),
-            sent: catalog::NETWORK_PEER_SENT_BYTES.with_labels([name]),
-        }));
-        members.insert(id, traffic);
-        Some(traffic)
-    }
-
-    /// The counters for clients.
-    pub(crate) fn for_clients() -> &'static TrafficCounters {
-        static CLIENTS: OnceLock<TrafficCounters> = OnceLock::new();
-        CLIENTS.get_or_init(|| {
+    /// The counters for clients. Those for members are in [`super::peers`].
+    pub(crate) fn for_clients() -> Arc<TrafficCounters> {
+        static CLIENTS: OnceLock<Arc<TrafficCounters>> = OnceLock::new();
+        let counters = CLIENTS.get_or_init(|| {
             install();
-            TrafficCounters {
+            Arc::new(TrafficCounters {
                 received: catalog::NETWORK_CLIENT_GRPC_RECEIVED_BYTES.handle(),
                 sent: catalog::NETWORK_CLIENT_GRPC_SENT_BYTES.handle(),
-            }
-        })
+            })
+        });
+        counters.clone()
     }
 }
 

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `catalog` | the name, type, labels and help text of every metric |
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
+//! | `peers` | the traffic and heartbeats of each other member |
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
 //! | `client_id` | the user or address to which shared resources are attributed |
@@ -32,4 +33,5 @@ pub(crate) mod instruments;
 pub(crate) mod leases;
 pub(crate) mod metrics;
 pub(crate) mod operations;
+pub(crate) mod peers;
 pub(crate) mod scrub;

@@ -11,7 +11,7 @@ use crate::telemetry::catalog;
 #[derive(Default)]
 pub(super) struct AlarmGauges {
     /// The member ID and alarm name of each series so far. A series remains, with the value 0,
-    /// after its alarm is cleared.
+    /// after its alarm is cleared, until the member is removed.
     exported: Mutex<BTreeSet<(u64, &'static str)>>,
 }
 
@@ -25,13 +25,14 @@ pub(super) fn alarm_name(kind: AlarmKind) -> &'static str {
 
 impl AlarmGauges {
     /// Updates the series in the current recorder.
-    pub(super) fn update(&self, raised: &[Alarm]) {
+    pub(super) fn update(&self, raised: &[Alarm], member_ids: &[u64]) {
         let raised: BTreeSet<_> = raised
             .iter()
             .map(|alarm| (alarm.member_id, alarm_name(alarm.kind)))
             .collect();
 
         let mut exported = self.exported.lock();
+        exported.retain(|(member, _)| member_ids.contains(member));
         exported.extend(&raised);
         for alarm @ (member, kind) in exported.iter() {
             let series =

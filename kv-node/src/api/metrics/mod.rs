@@ -18,6 +18,7 @@ use tonic::Status;
 
 mod alarms;
 mod gauges;
+mod members;
 mod methods;
 mod process;
 mod quotas;
@@ -131,8 +132,8 @@ impl Metrics {
     /// Renders the page.
     pub(super) fn render(&self, node: &Node) -> String {
         self.gauges.update(node);
-        metrics::with_local_recorder(&*self.recorder, || self.alarms.update(&node.alarms()));
         let mut page = self.recorder.handle().render();
+        page.push_str(&members::render(node, &self.alarms));
         page.push_str(&quotas::render(node));
         page.push_str(&process_metrics::render());
         page

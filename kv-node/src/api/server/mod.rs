@@ -28,6 +28,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -55,6 +56,7 @@ use crate::{
         client_id::ClientId,
         instruments::{Instruments, Limit},
         metrics::TrafficCounters,
+        peers,
     },
 };
 // Whether a port accepts plain connections, TLS, or both.
@@ -103,7 +105,7 @@ pub struct PortLimits {
     /// Memory for incomplete requests and unread responses, which clients share fairly.
     memory: FairPool,
     /// The counters for the bytes of a gRPC call with these headers; `None` if it is not counted.
-    traffic_counters_for: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
+    traffic_counters_for: fn(&HeaderMap) -> Option<Arc<TrafficCounters>>,
 }
 
 impl PortLimits {
@@ -163,7 +165,7 @@ impl PortLimits {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
             memory: FairPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic_counters_for: |headers| TrafficCounters::for_member(caller_id(headers)?),
+            traffic_counters_for: |headers| peers::traffic_counters(caller_id(headers)?),
         }
     }
 }
@@ -314,7 +316,8 @@ pub async fn serve<S>(
             async move {
                 let mut response = match reserve_header_memory(request.headers(), client, &memory) {
                     Ok(_header_memory) => {
-                        let request = RequestBody::wrap(request, is_grpc, client, &memory, traffic);
+                        let request =
+                            RequestBody::wrap(request, is_grpc, client, &memory, traffic.clone());
                         let Ok(response) = service.call(request).await;
                         response
                     }

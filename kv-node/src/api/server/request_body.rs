@@ -8,6 +8,7 @@
 use std::{
     net::IpAddr,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -40,7 +41,7 @@ pub struct RequestBody {
     is_http2: bool,
     message: PartialMessage,
     /// Counts the received bytes for the metrics; `None` if this request is not counted.
-    traffic: Option<&'static TrafficCounters>,
+    traffic: Option<Arc<TrafficCounters>>,
 }
 
 /// The message that is being received.
@@ -73,7 +74,7 @@ impl RequestBody {
         is_grpc: bool,
         client: IpAddr,
         memory: &FairPool,
-        traffic: Option<&'static TrafficCounters>,
+        traffic: Option<Arc<TrafficCounters>>,
     ) -> Request<RequestBody> {
         let framing = if is_grpc {
             Framing::default()
@@ -212,7 +213,7 @@ impl Body for RequestBody {
             }
             Poll::Ready(Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {
-                    if let Some(traffic) = this.traffic {
+                    if let Some(traffic) = &this.traffic {
                         traffic.received.increment(data.len() as u64);
                     }
                     this.message.record_data(data)?;

@@ -70,7 +70,7 @@ pub(super) struct ResponseBody {
     reservation: Option<Reservation>,
     is_aborted: bool,
     /// Counts the sent bytes for the metrics; `None` if this response is not counted.
-    traffic: Option<&'static TrafficCounters>,
+    traffic: Option<Arc<TrafficCounters>>,
 }
 
 impl ResponseBody {
@@ -80,7 +80,7 @@ impl ResponseBody {
         is_grpc: bool,
         client: IpAddr,
         memory: FairPool,
-        traffic: Option<&'static TrafficCounters>,
+        traffic: Option<Arc<TrafficCounters>>,
         version: Version,
     ) -> Response<ResponseBody> {
         let has_length = http_body::Body::size_hint(response.body())
@@ -200,7 +200,7 @@ impl http_body::Body for ResponseBody {
             Some(Ok(frame)) => frame,
             end => return Poll::Ready(end.map(|frame| frame.map_err(Into::into))),
         };
-        if let (Some(traffic), Some(data)) = (this.traffic, frame.data_ref()) {
+        if let (Some(traffic), Some(data)) = (&this.traffic, frame.data_ref()) {
             traffic.sent.increment(data.len() as u64);
         }
 

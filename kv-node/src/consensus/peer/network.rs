@@ -50,7 +50,7 @@ use crate::{
         self,
         types::{Member, TypeConfig},
     },
-    telemetry::metrics::{self, TrafficCounters},
+    telemetry::peers,
 };
 
 /// Header with the ID of the cluster that a call is for, in decimal.
@@ -160,21 +160,23 @@ pub(crate) fn caller_id(headers: &HeaderMap) -> Option<u64> {
 
 /// Counts the bytes that are sent to a member in calls, and those received in the responses.
 fn with_traffic_metrics(service: Transport, member: u64) -> Transport {
-    let Some(TrafficCounters { received, sent }) = TrafficCounters::for_member(member) else {
+    let Some(traffic) = peers::traffic_counters(member) else {
         return service;
     };
+    let received = traffic.received.clone();
     let service = service
-        .map_request(|request: http::Request<Body>| {
-            request.map(|body| count_body_bytes(body, sent))
+        // Holding `traffic` keeps the member's counters for as long as the connection exists.
+        .map_request(move |request: http::Request<Body>| {
+            request.map(|body| count_body_bytes(body, traffic.sent.clone()))
         })
-        .map_response(|response: http::Response<Body>| {
-            response.map(|body| count_body_bytes(body, received))
+        .map_response(move |response: http::Response<Body>| {
+            response.map(|body| count_body_bytes(body, received.clone()))
         });
     BoxCloneSyncService::new(service)
 }
 
-fn count_body_bytes(body: Body, counter: &'static Counter) -> Body {
-    Body::new(body.map_frame(|frame| {
+fn count_body_bytes(body: Body, counter: Counter) -> Body {
+    Body::new(body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
             counter.increment(data.len() as u64);
         }
@@ -329,7 +331,7 @@ impl Network {
 
     /// Records a heartbeat: its round trip, if it was answered.
     pub(super) fn record_heartbeat(&self, target: u64, round_trip: Option<Duration>) {
-        metrics::record_heartbeat(self.node_id, target, round_trip);
+        peers::record_heartbeat(target, round_trip);
         if let Some(round_trip) = round_trip {
             self.round_trips.lock().insert(target, round_trip);
         }
@@ -348,6 +350,7 @@ impl Network {
         self.round_trips
             .lock()
             .retain(|id, _| members.contains_key(id));
+        peers::forget_former_members(|id| members.contains_key(&id));
 
         let mut address_book = self.address_book.lock();
         address_book.discovered.retain(|id, discovered| {
