@@ -9,19 +9,17 @@ use super::servers::{Node, Server};
 
 /// Metrics that appear only after a commit, a backup or traffic to a peer. The test waits for them
 /// while the learner is alive.
-const LIVE_LEARNER_METRICS: [&str; 6] = [
+const LIVE_LEARNER_METRICS: [&str; 7] = [
     "etcd_disk_backend_commit_duration_seconds histogram",
     "etcd_disk_backend_snapshot_duration_seconds histogram",
     "etcd_network_peer_received_bytes_total counter",
     "etcd_network_peer_round_trip_time_seconds histogram",
     "etcd_network_peer_sent_bytes_total counter",
+    "etcd_network_peer_sent_failures_total counter",
     "quorate_backup_failures_total counter",
 ];
 /// Metrics that appear only after the learner has died.
-const DEAD_LEARNER_METRICS: [&str; 2] = [
-    "etcd_network_peer_sent_failures_total counter",
-    "quorate_autopilot_actions_total counter",
-];
+const DEAD_LEARNER_METRICS: [&str; 1] = ["quorate_autopilot_actions_total counter"];
 /// Parts of the metrics that a balancer reports once it has read the service announcements.
 const BALANCER_METRICS: [&str; 3] = [
     r#"route="/extra",backend="#,

@@ -1,6 +1,6 @@
 //! The alarms of each member, as etcd shows them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::{Alarm, AlarmKind};
 use parking_lot::Mutex;
@@ -10,9 +10,10 @@ use crate::telemetry::catalog;
 /// A gauge for each member and alarm.
 #[derive(Default)]
 pub(super) struct AlarmGauges {
-    /// The member ID and alarm name of each series so far. A series remains, with the value 0,
-    /// after its alarm is cleared, until the member is removed.
-    exported: Mutex<BTreeSet<(u64, &'static str)>>,
+    /// The member ID and alarm name of each series so far, and whether the ID was a member's: as in
+    /// etcd, clients can raise an alarm for any ID. A series remains, with the value 0, after its
+    /// alarm is cleared, until its member is removed.
+    exported: Mutex<BTreeMap<(u64, &'static str), bool>>,
 }
 
 /// etcd's name of an alarm.
@@ -32,9 +33,14 @@ impl AlarmGauges {
             .collect();
 
         let mut exported = self.exported.lock();
-        exported.retain(|(member, _)| member_ids.contains(member));
-        exported.extend(&raised);
-        for alarm @ (member, kind) in exported.iter() {
+        for alarm @ (member, _) in &raised {
+            *exported.entry(*alarm).or_default() |= member_ids.contains(member);
+        }
+        exported.retain(|alarm @ (member, _), was_member| {
+            !*was_member || member_ids.contains(member) || raised.contains(alarm)
+        });
+
+        for alarm @ (member, kind) in exported.keys() {
             let series =
                 catalog::SERVER_ALARMS.with_labels([format!("{member:x}"), (*kind).to_owned()]);
             series.set(u8::from(raised.contains(alarm)));
