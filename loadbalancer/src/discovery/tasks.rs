@@ -188,7 +188,7 @@ impl DiscoveryTasks {
 
 /// Advances the window of a listener's response times once a second, until it is dropped.
 pub(crate) async fn sample_response_times(responses: Arc<ResponseStats>) {
-    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    let mut ticks = sample_ticks();
     loop {
         ticks.tick().await;
         responses.sample();
@@ -197,7 +197,7 @@ pub(crate) async fn sample_response_times(responses: Arc<ResponseStats>) {
 
 /// Records the number of requests to each backend once a second, for the charts on the stats page.
 async fn sample_request_rates(pool: Arc<Pool>, stop: CancellationToken) {
-    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    let mut ticks = sample_ticks();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -211,4 +211,12 @@ async fn sample_request_rates(pool: Arc<Pool>, stop: CancellationToken) {
                 .record_total(backend.counters.requests.load(Relaxed));
         }
     }
+}
+
+/// After a pause of the process, the ticks that were missed are not made up for: samples that are
+/// taken at once say nothing, and a long pause would keep a core busy.
+fn sample_ticks() -> tokio::time::Interval {
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticks
 }

@@ -21,6 +21,7 @@ pub(super) async fn report_health(node: Node) {
     // Only the check `running`, which fails when Raft has stopped, ends the reports. Other failed
     // checks, such as a missing leader, must not make systemd kill the node.
     let mut interval = tokio::time::interval(watchdog_timeout / 2);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while node
         .checks()
         .iter()
