@@ -178,8 +178,8 @@ pub(crate) const LONG_MEMBER_SILENCE: Duration = Duration::from_secs(600);
 /// If it transferred the leadership at once, two leaving nodes could pass it back and forth, and no
 /// node would be removed.
 pub(crate) const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
-/// A leaving node retries once after this time if its removal is refused as "unhealthy cluster",
-/// because a new leader may not have heard from all voters yet.
+/// A leaving node retries once after this time if its removal is refused, because a new leader may
+/// not have heard from all members yet.
 pub(crate) const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 const _: () = {

@@ -29,6 +29,16 @@ const FORWARDED_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node tries to leave its cluster. After that, it stops and remains a member.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A new leader has not heard from all members yet, so it counts on neither the voters nor a
+/// learner that could replace this node. A leader that leaves always asks a new one.
+fn may_stem_from_new_leader(refusal: &Refusal, node: &Node) -> bool {
+    match refusal {
+        Refusal::Unhealthy => true,
+        Refusal::TooFewVoters => node.members().iter().any(|member| member.is_learner),
+        _ => false,
+    }
+}
+
 impl Running {
     /// Leaves the cluster permanently and returns `true`. If that would break the quorum or
     /// `--min-voters`, or fails, the node stays a member.
@@ -60,16 +70,17 @@ impl Running {
         self.update_identity(|identity| identity.leaving = true);
 
         let deadline = Instant::now() + LEAVE_TIMEOUT;
-        let mut has_retried_unhealthy = false;
+        let mut has_retried = false;
         let failure = loop {
             match node.change_members(leave.clone(), deadline).await {
                 // If it is no longer a member, an earlier attempt to leave has succeeded.
                 Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
                 // The outcome is unknown, and repeating the request is harmless.
                 Err(ChangeError::Unknown) if Instant::now() < deadline => {}
-                // A new leader has not heard from all voters yet, so it is asked once more.
-                Err(ChangeError::Refused(Refusal::Unhealthy)) if !has_retried_unhealthy => {
-                    has_retried_unhealthy = true;
+                Err(ChangeError::Refused(refusal))
+                    if !has_retried && may_stem_from_new_leader(&refusal, node) =>
+                {
+                    has_retried = true;
                     tokio::time::sleep(NEW_LEADER_DELAY).await;
                 }
                 Err(error) => break Some(error),
