@@ -87,7 +87,7 @@ async fn pick_target(compactor: &Compactor) -> Option<i64> {
 /// The revision that ends the oldest step of the history, but at most `limit`.
 fn end_of_step(store: &Store, limit: i64) -> Result<i64, StoreFault> {
     let oldest = store.compacted().max(0);
-    let step = (limit.abs_diff(oldest) / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
+    let step = (store.revision().abs_diff(oldest) / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
 
     // Revisions are counted by their recorded times, because a restore may have skipped many. Those
     // that precede all recorded times, as after a migration, are discarded in one step.
