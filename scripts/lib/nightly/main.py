@@ -24,7 +24,7 @@ from .execution import execute
 from .journal import Journal, SectionRecord
 from .rotation import Rotation, load_rotation
 from .schedule import Schedule
-from .sections import SECTIONS, SIMULATION_BINARY, TARGET_DIR
+from .sections import PLANTED_LEAK, SECTIONS, SIMULATION_BINARY, TARGET_DIR
 
 DESCRIPTION = (
     "Runs the long forms of the tests, and prints a table of what has run and what has failed.\n\n"
@@ -40,7 +40,7 @@ DESCRIPTION = (
 RUN_FOLDER = TARGET_DIR / "nightly"
 JOURNAL_FILE = RUN_FOLDER / "journal.json"
 ROTATION_FILE = TARGET_DIR / "nightly-rotation.json"
-DEFAULT_BUDGET_SECONDS = 2 * 3600
+DEFAULT_BUDGET_SECONDS = 150 * 60
 BUDGET_SECONDS_MAX = 7 * 24 * 3600
 SECONDS_BY_UNIT = {"h": 3600, "m": 60, "s": 1}
 
@@ -154,7 +154,7 @@ def _require_known_planted_bug(name: str) -> None:
 
 
 def _create_run(args: argparse.Namespace, rotation: Rotation) -> Journal:
-    if args.plant:
+    if args.plant and args.plant != PLANTED_LEAK:
         _require_known_planted_bug(args.plant)
 
     if RUN_FOLDER.exists():
@@ -212,7 +212,7 @@ def _parse_arguments() -> argparse.Namespace:
         "--budget",
         type=parse_budget,
         metavar="TIME",
-        help="such as 90s, 20m or 1h30m (default: 2h)",
+        help="such as 90s, 20m or 1h30m (default: 2h30m)",
     )
     add("--seed", type=int, metavar="N", help="repeats the choices of a run (default: random)")
     add(
@@ -228,8 +228,8 @@ def _parse_arguments() -> argparse.Namespace:
     add(
         "--plant",
         metavar="NAME",
-        help="enable a mistake of tests/support/planted in the sections sim…; "
-        "such a run never passes",
+        help="enable a mistake of tests/support/planted in the sections sim…, "
+        f"or `{PLANTED_LEAK}` in ten-years; such a run never passes",
     )
     return parser.parse_intermixed_args()
 

@@ -22,6 +22,7 @@ from outages.faults import FAULTS
 from outages.survival.scenarios import OUTAGES
 from runbooks import book
 from runbooks.catalog import UNTESTABLE_RUNBOOKS
+from ten_years.settings import DEPLOYMENTS
 
 from .model import Section, SectionContext, Step
 
@@ -40,6 +41,8 @@ BUILD_EARLIER_RELEASE = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
 MINIMAL_BUILD_SCRIPT = "scripts/lib/nightly/minimal"
+# The one name for --plant that the simulation does not know.
+PLANTED_LEAK = "leak"
 
 
 def _shuffled(context: SectionContext, names: Iterable[str]) -> list[str]:
@@ -336,6 +339,15 @@ def _system_upgrade_steps(context: SectionContext) -> list[Step]:
     ]
 
 
+def _ten_year_steps(context: SectionContext) -> list[Step]:
+    plant_flags = ["--plant-leak"] if context.plant == PLANTED_LEAK else []
+    steps = []
+    for name in _shuffled(context, DEPLOYMENTS):
+        options = ["--settings", name, "--seed", str(context.seed(name)), *plant_flags]
+        steps.append(Step(name, ["scripts/chaos/ten-years", *options, *_out_flag(context, name)]))
+    return steps
+
+
 def _chaos_steps(context: SectionContext) -> Iterator[Step]:
     # The number of runs is odd, so that each alternates between both worker thread settings.
     runs = [
@@ -421,7 +433,8 @@ def _simulation_section(
     """A section that keeps running the simulation with new seeds."""
 
     def steps(context: SectionContext) -> Iterator[Step]:
-        plant_flags = ["--plant", context.plant] if context.plant else []
+        mistake = None if context.plant == PLANTED_LEAK else context.plant
+        plant_flags = ["--plant", mistake] if mistake else []
         for index in count():
             seed = str(context.seed(index))
             options = [
@@ -642,6 +655,13 @@ SECTIONS = [
         unit="scenarios",
         steps=_helm_chart_steps,
         preparation=BUILD_EARLIER_RELEASE,
+    ),
+    Section(
+        "ten-years",
+        "the shipped settings with a jumping clock: nothing may grow but the data",
+        budget_minutes=30,
+        unit="runs",
+        steps=_ten_year_steps,
     ),
     Section(
         "properties",

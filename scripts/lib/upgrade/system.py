@@ -170,18 +170,7 @@ class System:
         self.restart_frontend()
 
     def _enable_authentication(self) -> None:
-        commands = [
-            ["user", "add", "root", "--no-password"],
-            ["user", "grant-role", "root", "root"],
-        ]
-        for user, permissions in PERMISSIONS.items():
-            commands.append(["role", "add", user])
-            for access, prefix in permissions:
-                commands.append(["role", "grant-permission", user, access, prefix, "--prefix"])
-            commands.append(["user", "add", f"{user}:{password_of(user)}"])
-            commands.append(["user", "grant-role", user, user])
-
-        for words in [*commands, ["auth", "enable"]]:
+        for words in commands_to_enable_authentication():
             self.run(*words, *self.primary.client_flags())
 
     def _balancer_flags(self) -> Flags:
@@ -222,6 +211,21 @@ class System:
         return Credentials(
             certs / "client-ca.pem", certs / f"{name}.pem", certs / f"{name}-key.pem"
         )
+
+
+def commands_to_enable_authentication() -> list[list[str]]:
+    """Creates root and the users of `PERMISSIONS`."""
+    commands = [
+        ["user", "add", "root", "--no-password"],
+        ["user", "grant-role", "root", "root"],
+    ]
+    for user, permissions in PERMISSIONS.items():
+        commands.append(["role", "add", user])
+        for access, prefix in permissions:
+            commands.append(["role", "grant-permission", user, access, prefix, "--prefix"])
+        commands.append(["user", "add", f"{user}:{password_of(user)}"])
+        commands.append(["user", "grant-role", user, user])
+    return [*commands, ["auth", "enable"]]
 
 
 def healthy_releases(status: Status) -> dict[str, str]:
