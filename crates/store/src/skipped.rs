@@ -38,3 +38,18 @@ pub fn end_of_skip_for_watch(store: &Store, revision: i64) -> Result<Option<i64>
     let last_seen = (revision - 1).max(store.compacted());
     Ok(end_of_skip(store, last_seen)?.filter(|end| *end > revision))
 }
+
+/// The number of revisions that are not compacted. After a skip, only those since the skip count.
+pub fn count_kept_revisions(store: &Store) -> u64 {
+    let oldest = store.compacted().max(0);
+    let revision = store.revision();
+
+    // Looks back twice as far each time, which misses only a skip that is shorter than the history
+    // after it.
+    let probes = (16..62).map(|exponent| revision - (1 << exponent));
+    let first = probes
+        .take_while(|probe| *probe > oldest)
+        // The store reports its own faults.
+        .find_map(|probe| end_of_skip(store, probe).ok().flatten());
+    revision.abs_diff(first.unwrap_or(oldest))
+}

@@ -217,7 +217,7 @@ impl Overview {
             compacts_when_full: environment.compaction == Some(CompactionPolicy::WhenFull),
             kept_history: kept_history(node.store(), node.unix_ms()),
             uncompacted_revisions: if is_uncompacted {
-                count_kept_revisions(node.store(), revision, sample.compacted_revision)
+                block_in_place(|| skipped::count_kept_revisions(node.store()))
             } else {
                 0
             },
@@ -281,24 +281,6 @@ fn kept_history(store: &Store, now_ms: u64) -> Option<KeptHistory> {
         oldest_revision,
         age_ms: now_ms.saturating_sub(authors.ok()?.first()?.unix_ms),
     })
-}
-
-/// The number of revisions up to `revision` that are not compacted. After a restore that has
-/// skipped revisions, only those since the skip count.
-fn count_kept_revisions(store: &Store, revision: i64, compacted: i64) -> u64 {
-    let oldest = compacted.max(0);
-    if !skipped::may_have_skipped(store) {
-        return revision.abs_diff(oldest);
-    }
-
-    // Looks back twice as far each time. That misses only a skip which is shorter than the history
-    // after it.
-    let probes = (16..62).map(|exponent| revision - (1 << exponent));
-    let mut probes = probes.take_while(|probe| *probe > oldest);
-    // The store reports its own faults.
-    let end_of_skip = |probe| skipped::end_of_skip(store, probe).ok().flatten();
-    let first = block_in_place(|| probes.find_map(end_of_skip));
-    revision.abs_diff(first.unwrap_or(oldest))
 }
 
 #[cfg(test)]

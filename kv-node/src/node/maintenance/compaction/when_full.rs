@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use kv_store::{Store, StoreFault, SweepStep, internals::retained};
+use kv_store::{
+    Store, StoreFault, SweepStep,
+    internals::{retained, skipped},
+};
 use tokio::time::Instant;
 
 use super::Compactor;
@@ -87,7 +90,7 @@ async fn pick_target(compactor: &Compactor) -> Option<i64> {
 /// The revision that ends the oldest step of the history, but at most `limit`.
 fn end_of_step(store: &Store, limit: i64) -> Result<i64, StoreFault> {
     let oldest = store.compacted().max(0);
-    let step = (store.revision().abs_diff(oldest) / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
+    let step = (skipped::count_kept_revisions(store) / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
 
     // Revisions are counted by their recorded times, because a restore may have skipped many. Those
     // that precede all recorded times, as after a migration, are discarded in one step.
