@@ -41,6 +41,10 @@ BUILD_EARLIER_RELEASE = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
 MINIMAL_BUILD_SCRIPT = "scripts/lib/nightly/minimal"
+# An unoptimized program takes hours for ten years. A program that the user has named is not built.
+GIVEN_BINARY = os.environ.get("QUORATE_BINARY")
+OPTIMIZED_BINARY = GIVEN_BINARY or str(TARGET_DIR / "release/quorate")
+BUILD_OPTIMIZED = ["cargo", "build", "--release", "--locked", "--bin", "quorate"]
 # The one name for --plant that the simulation does not know.
 PLANTED_LEAK = "leak"
 
@@ -344,7 +348,8 @@ def _ten_year_steps(context: SectionContext) -> list[Step]:
     steps = []
     for name in _shuffled(context, DEPLOYMENTS):
         options = ["--settings", name, "--seed", str(context.seed(name)), *plant_flags]
-        steps.append(Step(name, ["scripts/chaos/ten-years", *options, *_out_flag(context, name)]))
+        command = ["scripts/chaos/ten-years", *options, *_out_flag(context, name)]
+        steps.append(Step(name, command, {"QUORATE_BINARY": OPTIMIZED_BINARY}))
     return steps
 
 
@@ -662,6 +667,7 @@ SECTIONS = [
         budget_minutes=30,
         unit="runs",
         steps=_ten_year_steps,
+        preparation=() if GIVEN_BINARY else BUILD_OPTIMIZED,
     ),
     Section(
         "properties",
