@@ -119,7 +119,7 @@ pub(crate) struct Revocations {
     lists: Vec<List>,
     /// The revoked certificates in the trusted file, in DER.
     certificates: Vec<Vec<u8>>,
-    /// The same certificates, in the form in which a path ends with them.
+    /// The revoked certificates in the form in which a path ends with them.
     anchors: Vec<TrustAnchor<'static>>,
 }
 

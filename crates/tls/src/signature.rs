@@ -1,7 +1,7 @@
 //! Verifies the signature of a certificate or a revocation list outside of a handshake.
 //!
-//! It uses the algorithms of handshakes, so that every CA whose certificates are accepted can also
-//! revoke them. x509-parser lacks some of those, such as ECDSA with P-521 or SHA-512.
+//! The algorithms are those of handshakes, so that every CA whose certificates are accepted can
+//! also revoke them. x509-parser lacks some of those, such as ECDSA with P-521 or SHA-512.
 
 use rustls::{crypto::aws_lc_rs::default_provider, pki_types::SignatureVerificationAlgorithm};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, SubjectPublicKeyInfo};

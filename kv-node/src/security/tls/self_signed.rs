@@ -31,7 +31,8 @@ const DAY_S: i64 = 24 * HOUR_S;
 const YEAR_S: i64 = 365 * DAY_S;
 /// How long before its expiry the certificate for clients is renewed.
 const CLIENT_RENEWAL_S: i64 = HOUR_S;
-/// The same for members. Warnings would begin 30 days before the expiry.
+/// How long before its expiry the certificate for members is renewed. Warnings would begin 30 days
+/// before the expiry.
 const PEER_RENEWAL_S: i64 = 60 * DAY_S;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
