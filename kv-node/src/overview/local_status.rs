@@ -153,12 +153,12 @@ impl Overview {
             } else {
                 Default::default()
             },
-            evidence: Some(self.collect_evidence(sample, status.revision)),
+            evidence: Some(self.collect_evidence(sample)),
             ..StateResponse::default()
         }
     }
 
-    fn collect_evidence(&self, sample: &TrendSample, revision: i64) -> Evidence {
+    fn collect_evidence(&self, sample: &TrendSample) -> Evidence {
         let node = &self.0.node;
         let environment = &self.0.environment;
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
