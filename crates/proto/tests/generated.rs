@@ -60,9 +60,15 @@ fn insert_erased_codec(code: &str) -> String {
 fn generated_code_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let mut descriptors = protox::compile(PROTO_FILES, ["proto"]).unwrap();
+
+    // Every node decodes the descriptors, and has no use for their comments.
+    let mut without_comments = descriptors.clone();
+    for file in &mut without_comments.file {
+        file.source_code_info = None;
+    }
     fs::write(
         dir.path().join("descriptors.bin"),
-        descriptors.encode_to_vec(),
+        without_comments.encode_to_vec(),
     )
     .unwrap();
 
