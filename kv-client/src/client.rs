@@ -1,29 +1,25 @@
-//! The client and its key-value calls. Each call documents when it is retried.
+//! The client, and how its calls are sent.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use kv_proto::Call;
-use kv_proto::etcdserverpb::request_op::Request as Op;
-use kv_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
-};
 use prost::Message;
 use tonic::Code;
 
 use crate::auth::Auth;
 use crate::call::EncodedRequest;
-use crate::connection::{Channel, Connection, Dialer};
+use crate::connection::{Connection, Dialer};
 use crate::endpoint::Endpoint;
 use crate::failover::{self, Timeouts};
 use crate::options::Options;
 use crate::password_file::PasswordFile;
 use crate::pool::EndpointPool;
+use crate::session::PendingReleases;
 use crate::{Config, Error};
 
 /// How many connections to endpoints outside the configuration are kept, for calls like
@@ -35,6 +31,18 @@ const EXTRA_CONNECTIONS_MAX: usize = 64;
 ///
 /// Requires a tokio runtime. Dropping the future of a call cancels it; a cancelled write may still
 /// have been executed.
+///
+/// | task | start with |
+/// | --- | --- |
+/// | get, put, list and delete | [`Client::keys`] |
+/// | change several keys at once | [`Client::transaction`] |
+/// | locks and elections | [`Client::mutex`], [`Client::election`] |
+/// | react to changes | [`Client::follow`], [`Client::watch`] |
+/// | keys that end with a process | [`Client::lease`] |
+/// | values in JSON | [`Documents`](crate::Documents) |
+/// | every option of etcd's API | [`Client::range`], [`Client::put`], [`Client::delete_range`], [`Client::txn`] |
+///
+/// The methods after those administer users, members, backups and the history.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,
@@ -45,6 +53,7 @@ struct ClientInner {
     timeouts: Timeouts,
     dialer: Dialer,
     extra_connections: Mutex<HashMap<String, Arc<Connection>>>,
+    pending_releases: PendingReleases,
 }
 
 /// Makes a client and its clones call `connect` instead of opening TCP or TLS connections, for
@@ -163,6 +172,7 @@ impl Client {
                 timeouts,
                 dialer,
                 extra_connections,
+                pending_releases: PendingReleases::default(),
             }),
         })
     }
@@ -174,80 +184,17 @@ impl Client {
                 timeouts: self.inner.timeouts,
                 dialer: self.inner.dialer.clone(),
                 extra_connections: Mutex::default(),
+                pending_releases: PendingReleases::default(),
             }),
         }
     }
 
-    /// Reads keys. Retried on other endpoints until one responds.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
-    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let needs_leader = !request.serializable;
-        self.read(&request, needs_leader).await
-    }
-
-    /// Writes one key. Retried only if the previous attempt was certainly not executed.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
-    pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
-        self.write(&request).await
-    }
-
-    /// Deletes keys. Retried only if the previous attempt was certainly not executed.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
-    pub async fn delete_range(
-        &self,
-        request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Error> {
-        self.write(&request).await
-    }
-
-    /// Runs a transaction. One that only reads is retried like [`Client::range`], any other like
-    /// [`Client::put`].
-    ///
-    /// # Errors
-    /// Those of [`Client::range`] or [`Client::put`].
-    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        if is_read_only(&request) {
-            let needs_leader = true;
-            self.read(&request, needs_leader).await
-        } else {
-            self.write(&request).await
-        }
-    }
-
-    /// Discards the history before a revision. Retried only if the previous attempt was certainly
-    /// not executed, because the second of two equal requests is rejected.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
-    pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
-        self.write(&request).await
-    }
-
-    /// The token of this client, for requests that are sent by other means as the same user.
-    /// Fetches one if necessary. `None` if authentication is not enabled or the client has no
-    /// credentials.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] if the user name or password is wrong, [`Error::NoQuorum`],
-    /// [`Error::Timeout`].
-    pub async fn token(&self) -> Result<Option<HeaderValue>, Error> {
-        let call = |channel: Channel| async move { Ok(channel.token()) };
-        failover::read(self.pool(), self.timeouts(), call).await
-    }
-
-    /// Discards a token that a server has rejected. The next call fetches a new one.
-    pub fn give_up_token(&self) {
-        self.pool().auth().discard_token();
-    }
-
     pub(crate) fn pool(&self) -> &EndpointPool {
         &self.inner.pool
+    }
+
+    pub(crate) fn pending_releases(&self) -> &PendingReleases {
+        &self.inner.pending_releases
     }
 
     pub(crate) fn timeouts(&self) -> Timeouts {
@@ -356,46 +303,5 @@ impl std::fmt::Debug for Client {
             .connections()
             .map(|connection| connection.endpoint().to_string());
         f.debug_list().entries(endpoints).finish()
-    }
-}
-
-/// Whether no branch of a transaction writes.
-fn is_read_only(txn: &TxnRequest) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .all(|op| match &op.request {
-            Some(Op::RequestRange(_)) | None => true,
-            Some(Op::RequestTxn(nested)) => is_read_only(nested),
-            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) => false,
-        })
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_proto::etcdserverpb::request_op::Request;
-    use kv_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-
-    use super::is_read_only;
-
-    #[test]
-    fn txn_with_a_write_in_any_branch_is_not_read_only() {
-        let op = |request| RequestOp {
-            request: Some(request),
-        };
-        let get = op(Request::RequestRange(RangeRequest::default()));
-        let put = op(Request::RequestPut(PutRequest::default()));
-        let txn = |success, failure| TxnRequest {
-            compare: vec![],
-            success,
-            failure,
-        };
-
-        assert!(is_read_only(&txn(vec![], vec![])));
-        assert!(is_read_only(&txn(vec![get.clone()], vec![get.clone()])));
-        assert!(!is_read_only(&txn(vec![get.clone()], vec![put.clone()])));
-
-        let nested = op(Request::RequestTxn(txn(vec![get.clone()], vec![put])));
-        assert!(!is_read_only(&txn(vec![get, nested], vec![])));
     }
 }

@@ -13,13 +13,15 @@ use kv_proto::mvccpb::KeyValue;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::key_range::prefix_start;
-use crate::{Client, Error, prefix_end};
+use crate::lock_queue::request_op;
+use crate::{Client, Error, Follow, prefix_end};
 
 /// The documents of one type, stored under a common prefix.
 ///
-/// [`Documents::create`], [`Documents::update`] and [`Documents::delete`] change one document. To
-/// change several documents atomically, give [`Client::change_if`] conditions such as
-/// [`Documents::unchanged`] and changes such as [`Documents::put`].
+/// [`Documents::create`], [`Documents::modify`] and [`Documents::delete`] change one document. To
+/// change several documents atomically, give a [`Client::transaction`] conditions such as
+/// [`Documents::unchanged`] and changes such as [`Documents::put`]. [`Documents::live_copy`] keeps
+/// all documents in memory.
 pub struct Documents<T> {
     client: Client,
     prefix: String,
@@ -131,12 +133,16 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// # Errors
     /// [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn get(&self, name: &str) -> Result<Option<Document<T>>, DocumentError> {
+        let stored = self.read_stored(name).await?;
+        stored.map(|kv| self.parse(&kv)).transpose()
+    }
+
+    pub(crate) async fn read_stored(&self, name: &str) -> Result<Option<KeyValue>, Error> {
         let request = RangeRequest {
             key: self.key_of(name).into(),
             ..Default::default()
         };
-        let response = self.client.range(request).await?;
-        response.kvs.first().map(|kv| self.parse(kv)).transpose()
+        Ok(self.client.range(request).await?.kvs.into_iter().next())
     }
 
     /// Reads up to `limit` documents in the order of their names, starting after the name `after`
@@ -215,6 +221,9 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     }
 
     /// Stores a modified document, if it has not been changed by anyone else since it was read.
+    ///
+    /// This replaces the whole document: fields that `T` does not have are lost, and so is its
+    /// lease, unless this handle has it. [`Documents::modify`] and [`Documents::edit`] keep both.
     ///
     /// # Errors
     /// [`DocumentError::Changed`], [`DocumentError::Store`], [`DocumentError::Json`].
@@ -310,6 +319,16 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         &self.client
     }
 
+    /// The lease from [`Documents::with_lease`].
+    pub(crate) fn lease(&self) -> Option<i64> {
+        (self.lease != 0).then_some(self.lease)
+    }
+
+    pub(crate) fn follow_for_copy(&self) -> Follow {
+        let follow = self.client.follow(self.prefix.clone());
+        follow.reread_after_interruption()
+    }
+
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }
@@ -324,12 +343,6 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             }),
             Err(source) => Err(DocumentError::Json { name, source }),
         }
-    }
-}
-
-fn request_op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
     }
 }
 

@@ -16,6 +16,8 @@ use crate::lock_queue::{self, QueueEntry};
 use crate::{Client, Error, Lease, LeaseLoss, Watch, WatchItem, prefix_end};
 
 /// The leadership in an election. It lasts until [`Leadership::resign`] or until the lease ends.
+/// Prefer [`Election`](crate::Election): dropping a `Leadership` does not end it, and it neither
+/// keeps its lease alive nor reports its loss.
 #[derive(Debug)]
 #[must_use = "the leadership lasts until it is resigned or the lease ends"]
 pub struct Leadership {
@@ -27,7 +29,8 @@ pub struct Leadership {
 impl Client {
     /// Enters the named election under a lease, waits to become its leader, and publishes `value`.
     /// Compatible with `etcdctl elect` and etcd's Election service. If the future is dropped while
-    /// it waits, it remains a candidate until the lease ends.
+    /// it waits, it remains a candidate until the lease ends, and tasks that share a lease lead
+    /// together. Prefer [`Client::election`], which has neither pitfall.
     ///
     /// # Errors
     /// As [`Client::lock`].
@@ -171,6 +174,10 @@ impl Observe {
                 self.list_and_watch().await?;
                 continue;
             };
+            if watch.is_ahead_of_store().await? {
+                self.watch = None;
+                continue;
+            }
             match watch.next().await {
                 Some(Ok(WatchItem::Events { events, .. })) => {
                     self.header = watch.header();

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use tonic::Code;
 
 /// Why a call failed. The variants differ in what the caller can do next.
@@ -63,6 +64,14 @@ pub enum Error {
     /// A lease ended, and with it the locks and keys attached to it.
     #[error("{0}")]
     LeaseLost(LeaseLoss),
+    /// A condition of a [`Transaction`](crate::Transaction) did not hold. Nothing was changed.
+    #[error("the condition on the key {:?} does not hold", String::from_utf8_lossy(.key))]
+    ConditionFailed {
+        /// The position of the first such condition, from 0, in the order in which they were added.
+        index: usize,
+        /// The key that the condition is about.
+        key: Bytes,
+    },
 }
 
 impl Error {
@@ -86,7 +95,7 @@ impl Error {
 /// How a lease was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseLoss {
-    /// The lease expired or was revoked.
+    /// The lease expired or was revoked, or the key of its lock was deleted.
     Ended,
     /// The lease could not be renewed within its TTL, and may have expired.
     Unconfirmed,

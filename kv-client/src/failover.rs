@@ -12,9 +12,9 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use kv_proto::etcdserverpb::MemberListRequest;
 use kv_proto::internals::messages;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -1,6 +1,7 @@
 //! Follows the keys with a prefix: first all of them, then every change.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -8,6 +9,8 @@ use kv_proto::mvccpb::{Event, KeyValue};
 
 use crate::key_range::prefix_start;
 use crate::{Client, Error, Watch, WatchItem, prefix_end};
+
+const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 /// The keys with a prefix, and every change to them. Created by [`Client::follow`].
 ///
@@ -17,6 +20,8 @@ pub struct Follow {
     prefix: Bytes,
     /// The most keys that are listed; 0 for all.
     listed_keys_max: u32,
+    /// Whether the keys are read again after every lost connection.
+    rereads_after_interruption: bool,
     /// None until the keys have been read.
     watch: Option<Watch>,
 }
@@ -25,7 +30,7 @@ pub struct Follow {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Followed {
     /// All keys, in order. This is the first item, and comes again if the store has compacted
-    /// changes before they were read.
+    /// changes before they were read, or was restored to an earlier revision.
     All(Vec<KeyValue>),
     /// Changes, in order.
     Events(Vec<Event>),
@@ -38,6 +43,7 @@ impl Client {
             client: self.clone(),
             prefix: prefix.into(),
             listed_keys_max: 0,
+            rereads_after_interruption: false,
             watch: None,
         }
     }
@@ -54,14 +60,34 @@ impl Follow {
         }
     }
 
+    /// For a copy, which needs the current state rather than every change. Revisions do not reveal
+    /// a restore if the store has passed the old revision again before the watch resumes.
+    pub(crate) fn reread_after_interruption(self) -> Follow {
+        Follow {
+            rereads_after_interruption: true,
+            ..self
+        }
+    }
+
     /// Waits for the next item. Cancel-safe. After an error, the next call reads all keys again.
     ///
     /// # Errors
     /// Those of [`Client::range`] and [`Client::watch`].
     pub async fn next(&mut self) -> Result<Followed, Error> {
         while let Some(watch) = &mut self.watch {
+            // If the store does not answer this, reading the keys reports the error.
+            if watch.is_ahead_of_store().await.unwrap_or(true) {
+                self.watch = None;
+                break;
+            }
+
             match watch.next().await {
                 Some(Ok(WatchItem::Events { events, .. })) => return Ok(Followed::Events(events)),
+                Some(Ok(WatchItem::Interrupted { .. })) if self.rereads_after_interruption => {
+                    self.watch = None;
+                    // A server that ends every watch at once must not be read without a pause.
+                    tokio::time::sleep(REREAD_DELAY).await;
+                }
                 // Progress reports and reconnections change no keys.
                 Some(Ok(_)) => {}
                 // Events may have been missed, so all keys are read again.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures::stream;
+use futures_util::stream;
 use kv_proto::etcdserverpb::lease_client::LeaseClient;
 use kv_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -90,12 +90,11 @@ impl Client {
     pub async fn lease(&self, ttl_s: i64) -> Result<Lease, Error> {
         let requested_at = Instant::now();
         let granted = self.lease_grant(ttl_s, SERVER_CHOSEN_ID).await?;
-        let first_renewal = Renewal::new(granted.ttl, granted.header);
+        let first_renewal = Renewal::new(granted.ttl, granted.header, requested_at);
         Ok(Lease::start_renewing(
             self.clone(),
             granted.id,
             first_renewal,
-            requested_at,
         ))
     }
 
@@ -110,13 +109,8 @@ impl Client {
             return Err(Error::LeaseLost(LeaseLoss::Ended));
         }
 
-        let first_renewal = Renewal::new(renewed.ttl, renewed.header);
-        Ok(Lease::start_renewing(
-            self.clone(),
-            id,
-            first_renewal,
-            requested_at,
-        ))
+        let first_renewal = Renewal::new(renewed.ttl, renewed.header, requested_at);
+        Ok(Lease::start_renewing(self.clone(), id, first_renewal))
     }
 
     /// Renews a lease once, within `timeout` or the request timeout, whichever is shorter. It is
@@ -153,32 +147,34 @@ struct Renewal {
     /// The TTL from then on, in seconds.
     ttl_s: i64,
     header: ResponseHeader,
+    requested_at: Instant,
 }
 
 impl Renewal {
-    fn new(ttl_s: i64, header: Option<ResponseHeader>) -> Renewal {
+    fn new(ttl_s: i64, header: Option<ResponseHeader>, requested_at: Instant) -> Renewal {
         Renewal {
             ttl_s,
             header: header.unwrap_or_default(),
+            requested_at,
         }
+    }
+
+    fn ttl(&self) -> Duration {
+        Duration::from_secs(self.ttl_s.unsigned_abs().min(TTL_MAX_S))
+    }
+
+    /// The TTL counts from when the request was sent. The server starts counting later, so its TTL
+    /// does not end before ours.
+    fn expires_at(&self) -> Instant {
+        self.requested_at + self.ttl()
     }
 }
 
 impl Lease {
-    fn start_renewing(
-        client: Client,
-        id: i64,
-        first_renewal: Renewal,
-        requested_at: Instant,
-    ) -> Lease {
+    fn start_renewing(client: Client, id: i64, first_renewal: Renewal) -> Lease {
         let (sender, state) = watch::channel(LeaseState::Alive(first_renewal));
-        let renewal_task = tokio::spawn(renew_until_lost(
-            client.clone(),
-            id,
-            first_renewal.ttl_s,
-            requested_at,
-            sender,
-        ));
+        let renewal_task =
+            tokio::spawn(renew_until_lost(client.clone(), id, first_renewal, sender));
         Lease {
             client,
             id,
@@ -199,9 +195,19 @@ impl Lease {
         self.header
     }
 
-    /// Whether the lease is lost.
+    /// Whether the lease is lost, or may have expired because it could not be renewed.
     pub fn is_lost(&self) -> bool {
-        matches!(*self.state.borrow(), LeaseState::Lost(_))
+        self.loss().is_some()
+    }
+
+    pub(crate) fn loss(&self) -> Option<LeaseLoss> {
+        match *self.state.borrow() {
+            LeaseState::Lost(loss) => Some(loss),
+            // After a pause, the caller may run before the renewal task has noticed the time.
+            LeaseState::Alive(renewal) => {
+                (Instant::now() >= renewal.expires_at()).then_some(LeaseLoss::Unconfirmed)
+            }
+        }
     }
 
     /// Waits until the lease is lost, or may have expired because it could not be renewed.
@@ -260,19 +266,16 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// Renews a lease until it is lost. The TTL counts from when the last successful renewal was sent.
-/// The server starts counting later, so its TTL does not end before ours.
+/// Renews a lease until it is lost.
 async fn renew_until_lost(
     client: Client,
     id: i64,
-    mut ttl_s: i64,
-    mut requested_at: Instant,
+    mut last_renewal: Renewal,
     state: watch::Sender<LeaseState>,
 ) {
     loop {
-        let ttl = Duration::from_secs(ttl_s.unsigned_abs().min(TTL_MAX_S));
-        let expires_at = requested_at + ttl;
-        let mut next_attempt_at = requested_at + ttl / RENEWALS_PER_TTL;
+        let expires_at = last_renewal.expires_at();
+        let mut next_attempt_at = last_renewal.requested_at + last_renewal.ttl() / RENEWALS_PER_TTL;
 
         let renewed = loop {
             tokio::time::sleep_until(next_attempt_at).await;
@@ -288,10 +291,9 @@ async fn renew_until_lost(
                 return;
             };
             match result {
-                Ok(renewed) => {
-                    requested_at = now;
-                    break Renewal::new(renewed.ttl, renewed.header);
-                }
+                // `is_lost` may already have returned true, which must not be taken back.
+                Ok(_) if Instant::now() >= expires_at => next_attempt_at = expires_at,
+                Ok(renewed) => break Renewal::new(renewed.ttl, renewed.header, now),
                 Err(error) => {
                     tracing::debug!(lease = id, %error, "cannot renew the lease; retrying");
                     next_attempt_at = (Instant::now() + RETRY_DELAY).min(expires_at);
@@ -304,7 +306,7 @@ async fn renew_until_lost(
             state.send_replace(LeaseState::Lost(LeaseLoss::Ended));
             return;
         }
-        ttl_s = renewed.ttl_s;
+        last_renewal = renewed;
         state.send_replace(LeaseState::Alive(renewed));
     }
 }
@@ -333,11 +335,8 @@ mod tests {
 
     const LEASE_ID: i64 = 7;
 
-    fn renewal_with_ttl(ttl: Duration) -> Renewal {
-        Renewal {
-            ttl_s: i64::try_from(ttl.as_secs()).unwrap(),
-            header: ResponseHeader::default(),
-        }
+    fn renewal(ttl: Duration, requested_at: Instant) -> Renewal {
+        Renewal::new(i64::try_from(ttl.as_secs()).unwrap(), None, requested_at)
     }
 
     #[tokio::test(start_paused = true)]
@@ -347,7 +346,7 @@ mod tests {
         let ttl = Duration::from_secs(2);
         let requested_at = Instant::now();
 
-        let lease = Lease::start_renewing(client, LEASE_ID, renewal_with_ttl(ttl), requested_at);
+        let lease = Lease::start_renewing(client, LEASE_ID, renewal(ttl, requested_at));
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
 
         let elapsed = requested_at.elapsed();
@@ -355,6 +354,17 @@ mod tests {
             elapsed >= ttl && elapsed <= ttl + 2 * RENEWAL_TIMEOUT_MIN,
             "{elapsed:?}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_is_lost_after_a_pause_before_its_task_has_run() {
+        let client = Client::new(Config::new(["127.0.0.1:1"])).unwrap();
+        let ttl = Duration::from_secs(2);
+        let requested_at = Instant::now();
+        tokio::time::advance(ttl).await;
+
+        let lease = Lease::start_renewing(client, LEASE_ID, renewal(ttl, requested_at));
+        assert!(lease.is_lost());
     }
 
     #[tokio::test(start_paused = true)]
@@ -372,7 +382,7 @@ mod tests {
         let granted_at = Instant::now();
         // Start so late that the timeout of the first renewal would end after the TTL.
         tokio::time::sleep_until(granted_at + ttl - RENEWAL_TIMEOUT_MIN / 2).await;
-        let lease = Lease::start_renewing(client, LEASE_ID, renewal_with_ttl(ttl), granted_at);
+        let lease = Lease::start_renewing(client, LEASE_ID, renewal(ttl, granted_at));
 
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
         assert_eq!(granted_at.elapsed(), ttl);

@@ -1,4 +1,34 @@
 #![doc = include_str!("../README.md")]
+#![doc = include_str!("guide.md")]
+
+// rustdoc lists methods in the order of their modules, so those for everyday use come first. The
+// blank lines keep rustfmt from sorting them.
+mod client;
+
+mod keys;
+
+mod transaction;
+
+mod mutex;
+
+mod leader;
+
+mod follow;
+
+mod watch;
+
+mod lease;
+
+mod documents;
+
+mod kv;
+
+mod draft;
+mod election;
+mod lease_cleanup;
+mod live_copy;
+mod lock;
+mod mirror;
 
 mod accounts;
 mod announce;
@@ -7,35 +37,32 @@ mod autopilot;
 mod breaker;
 mod call;
 mod classify;
-mod client;
 mod cluster;
 mod config;
 mod connection;
 mod cursor;
-mod documents;
 mod downgrade;
-mod election;
 mod endpoint;
 mod error;
 mod failover;
-mod follow;
 mod history;
 mod key_range;
-mod lease;
-mod lease_cleanup;
-mod lock;
 mod lock_queue;
 #[cfg(feature = "clap")]
 mod login;
-mod mirror;
 mod options;
 mod password_file;
 mod pool;
 mod quotas;
 mod range_stream;
 mod rewrite;
+mod session;
 mod standby;
-mod watch;
+mod task;
+#[cfg(feature = "testing")]
+pub mod testing;
+mod token;
+mod unknown_fields;
 
 pub use kv_proto as proto;
 pub use tonic::Code;
@@ -49,6 +76,7 @@ pub use client::Client;
 pub use cluster::Snapshot;
 pub use config::{Config, Credentials, Tls};
 pub use documents::{Document, DocumentError, Documents};
+pub use draft::Draft;
 // `Observe` yields the successive leaders of an election.
 pub use election::{Leadership, Observe};
 pub use error::{Error, LeaseLoss};
@@ -57,15 +85,20 @@ pub use follow::{Follow, Followed};
 // `When` is a revision, or a time that stands for one.
 pub use history::{HistoryRequest, When};
 pub use key_range::prefix_end;
+pub use keys::{Entry, Keys};
+pub use leader::{Election, LeaderGuard};
 pub use lease::Lease;
+pub use live_copy::{CopyProblem, LiveCopy};
 pub use lock::Lock;
 #[cfg(feature = "clap")]
 pub use login::{LoginArgs, LoginError};
 // A `Mirror` keeps all documents of a type up to date in memory. `Mirrored` is its contents.
 pub use mirror::{Mirror, Mirrored};
+pub use mutex::{Mutex, MutexGuard};
 // How long an endpoint that has failed is tried only after the others.
 pub use pool::PENALTY;
 pub use rewrite::{Export, Rewrite};
+pub use transaction::Transaction;
 pub use watch::{Watch, WatchItem};
 
 /// Compiles the Rust program in docs/start/clients.md with the examples of this library.

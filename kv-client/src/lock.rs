@@ -6,7 +6,8 @@ use kv_proto::etcdserverpb::DeleteRangeRequest;
 use crate::lock_queue::{self, QueueEntry};
 use crate::{Client, Error, Lease};
 
-/// A lock that is held until it is unlocked or its lease ends.
+/// A lock that is held until it is unlocked or its lease ends. Prefer [`Mutex`](crate::Mutex):
+/// dropping a `Lock` does not release it, and it neither keeps its lease alive nor reports its loss.
 ///
 /// A process that was paused for longer than the TTL of its lease does not notice that it has lost
 /// the lock. Where that matters, pass [`Lock::revision`] to the protected resource, and let it
@@ -19,9 +20,14 @@ pub struct Lock {
 }
 
 impl Client {
-    /// Waits for the lock with this name and holds it under a lease. Compatible with `etcdctl lock`
-    /// and etcd's Lock service. If the future is dropped while it waits, its place in the queue is
-    /// kept until the lease ends.
+    /// Waits for the lock with this name and holds it under a lease. Prefer [`Client::mutex`], which
+    /// has neither of these pitfalls:
+    ///
+    /// - If the future is dropped while it waits, its place in the queue is kept until the lease
+    ///   ends.
+    /// - A lease has one place in the queue, so tasks that share a lease hold the lock together.
+    ///
+    /// Compatible with `etcdctl lock` and etcd's Lock service.
     ///
     /// # Errors
     /// [`Error::LeaseLost`]; [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`] if no

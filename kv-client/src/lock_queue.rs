@@ -17,8 +17,10 @@ use kv_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
     WatchCreateRequest,
 };
+use kv_proto::mvccpb::KeyValue;
 use kv_proto::mvccpb::event::EventType;
 
+use crate::keys::revision_of;
 use crate::{Client, Code, Error, Lease, LeaseLoss, WatchItem, prefix_end};
 
 /// Pause before another attempt to enter the queue.
@@ -47,7 +49,8 @@ pub(crate) async fn acquire(
     value: Bytes,
 ) -> Result<QueueEntry, Error> {
     let wait = async {
-        let entry = enqueue(client, lease.id(), name, value).await?;
+        let entry = enqueue(client, lease.id(), name, value, Admission::Always).await?;
+        let entry = entry.ok_or(Error::LeaseLost(LeaseLoss::Ended))?;
         loop {
             match wait_until_first(client, name, &entry).await {
                 // This rejection is temporary: for example, the password has changed, and its file
@@ -61,17 +64,74 @@ pub(crate) async fn acquire(
         }
     };
 
+    unless_lost(lease, wait).await
+}
+
+/// Enters the queue of `name` only if it is empty. The new entry is then the first.
+pub(crate) async fn try_acquire(
+    client: &Client,
+    lease: &Lease,
+    name: &[u8],
+    value: Bytes,
+) -> Result<Option<QueueEntry>, Error> {
+    let enter = enqueue(client, lease.id(), name, value, Admission::IfEmpty);
+    unless_lost(lease, enter).await
+}
+
+async fn unless_lost<T>(
+    lease: &Lease,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     tokio::select! {
-        entry = wait => entry,
+        result = work => result,
         loss = lease.lost() => Err(Error::LeaseLost(loss)),
     }
 }
 
+/// Reads the first entry of a queue.
+pub(crate) async fn read_first(client: &Client, name: &[u8]) -> Result<Option<KeyValue>, Error> {
+    let prefix = queue_prefix(name);
+    let request = RangeRequest {
+        range_end: prefix_end(&prefix),
+        key: prefix,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        limit: 1,
+        ..Default::default()
+    };
+    Ok(client.range(request).await?.kvs.into_iter().next())
+}
+
+/// Waits until an entry no longer exists.
+pub(crate) async fn wait_until_removed(client: &Client, entry: &QueueEntry) -> Result<(), Error> {
+    while let Some(revision) = client
+        .change_if(vec![compare_entry_exists(entry)], Vec::new())
+        .await?
+    {
+        wait_until_deleted(client, entry.key.clone(), revision).await?;
+    }
+    Ok(())
+}
+
 async fn wait_until_first(client: &Client, name: &[u8], entry: &QueueEntry) -> Result<(), Error> {
     while let Some((key, revision)) = find_predecessor(client, name, entry).await? {
+        if !is_entry_key(name, &key) {
+            let key = String::from_utf8_lossy(&key);
+            tracing::warn!(
+                ?key,
+                "a lock waits for a key below its name that is not one of its own"
+            );
+        }
         wait_until_deleted(client, key, revision).await?;
     }
     Ok(())
+}
+
+/// Whether a key below the prefix of a queue ends with something like a lease ID.
+fn is_entry_key(name: &[u8], key: &[u8]) -> bool {
+    const LEASE_ID_DIGITS_MIN: usize = 8;
+    let suffix = key.get(name.len() + 1..).unwrap_or_default();
+    suffix.len() >= LEASE_ID_DIGITS_MIN && suffix.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// A compare that is true while the entry exists.
@@ -86,7 +146,8 @@ pub(crate) fn request_op(request: Request) -> RequestOp {
     }
 }
 
-fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
+/// A key that does not exist has the create revision 0.
+pub(crate) fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -96,14 +157,22 @@ fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Enters the queue. Retrying after an unknown outcome is safe, because a lease has only one entry
-/// in a queue.
+/// When a lease that is not in a queue enters it.
+#[derive(Clone, Copy)]
+enum Admission {
+    Always,
+    IfEmpty,
+}
+
+/// Enters the queue, and returns `None` if it is not admitted. Retrying after an unknown outcome is
+/// safe, because a lease has only one entry in a queue.
 async fn enqueue(
     client: &Client,
     lease: i64,
     name: &[u8],
     value: Bytes,
-) -> Result<QueueEntry, Error> {
+    admission: Admission,
+) -> Result<Option<QueueEntry>, Error> {
     let key: Bytes = [&queue_prefix(name)[..], format!("{lease:x}").as_bytes()]
         .concat()
         .into();
@@ -117,10 +186,15 @@ async fn enqueue(
         key: key.clone(),
         ..Default::default()
     };
-    // A key that does not exist has the create revision 0.
-    let key_is_absent = compare_create_revision(key.clone(), 0);
+    let condition = match admission {
+        Admission::Always => compare_create_revision(key.clone(), 0),
+        Admission::IfEmpty => Compare {
+            range_end: prefix_end(&queue_prefix(name)),
+            ..compare_create_revision(queue_prefix(name), 0)
+        },
+    };
     let request = TxnRequest {
-        compare: vec![key_is_absent],
+        compare: vec![condition],
         success: vec![request_op(Request::RequestPut(put))],
         failure: vec![request_op(Request::RequestRange(get))],
     };
@@ -143,18 +217,17 @@ async fn enqueue(
             response => response?,
         };
 
-        let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
         let create_revision = if response.succeeded {
-            header_revision
+            Some(revision_of(response.header))
         } else {
             first_range_response(&response.responses)
                 .and_then(|range| range.kvs.first())
-                .map_or(0, |kv| kv.create_revision)
+                .map(|kv| kv.create_revision)
         };
-        return Ok(QueueEntry {
+        return Ok(create_revision.map(|create_revision| QueueEntry {
             key,
             create_revision,
-        });
+        }));
     }
 }
 
@@ -212,6 +285,8 @@ async fn wait_until_deleted(client: &Client, key: Bytes, revision: i64) -> Resul
                     return Ok(());
                 }
             }
+            // The store may have been restored to a state without the key.
+            Some(Ok(WatchItem::Resumed { .. })) => return Ok(()),
             Some(Ok(_)) => {}
             // The deletion may be in the compacted part of the history, so the caller checks again.
             Some(Err(Error::Compacted { .. })) | None => return Ok(()),

@@ -12,15 +12,15 @@ use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use crate::follow::Followed;
+use crate::task::AbortOnDrop;
 use crate::{Document, Documents};
 
 /// Pause after the store has failed to answer.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The documents of a [`Mirror`], by name.
+/// The documents of a [`LiveCopy`](crate::LiveCopy) or a [`Mirror`], by name.
 pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
 
 /// A copy of all documents of a type in memory. A watch keeps it up to date, usually within
@@ -30,18 +30,13 @@ pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
 /// known state. It may be behind the store at any time, so changes that depend on it need a
 /// condition such as [`Documents::unchanged`]. Clones share one copy, which is updated until the
 /// last of them is dropped.
+///
+/// Prefer [`LiveCopy`](crate::LiveCopy), which keeps the last valid value of a document that has
+/// become invalid, and reports that and rejected credentials. A mirror only logs them.
 pub struct Mirror<T> {
     /// None until the documents have been read for the first time.
     documents: watch::Receiver<Option<Mirrored<T>>>,
     task: Arc<AbortOnDrop>,
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl<T> Documents<T>
@@ -49,13 +44,14 @@ where
     T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
 {
     /// Starts a copy of all documents in memory. Documents whose JSON does not fit the type are
-    /// left out, with a warning.
+    /// left out, with a warning. Prefer [`Documents::live_copy`], unless the program must start
+    /// while the store does not answer.
     pub fn mirror(&self) -> Mirror<T> {
         let (sender, documents) = watch::channel(None);
-        let task = tokio::spawn(keep_up_to_date(self.clone(), sender)).abort_handle();
+        let task = AbortOnDrop::spawn(keep_up_to_date(self.clone(), sender));
         Mirror {
             documents,
-            task: Arc::new(AbortOnDrop(task)),
+            task: Arc::new(task),
         }
     }
 }
@@ -85,9 +81,9 @@ async fn keep_up_to_date<T>(documents: Documents<T>, mirror: watch::Sender<Optio
 where
     T: Serialize + DeserializeOwned + Clone,
 {
-    // `follow` yields all keys first, and then their events. After an error or a compaction, it
-    // yields all keys again.
-    let mut changes = documents.client().follow(documents.prefix().to_owned());
+    // `follow` yields all keys first, and then their events. After an error, a compaction or a lost
+    // connection, it yields all keys again.
+    let mut changes = documents.follow_for_copy();
     let mut has_warned = false;
 
     loop {
@@ -168,7 +164,7 @@ impl<T> fmt::Debug for Mirror<T> {
         let documents = self.documents().map(|documents| documents.len());
         f.debug_struct("Mirror")
             .field("documents", &documents)
-            .field("is_followed", &!self.task.0.is_finished())
+            .field("is_followed", &!self.task.is_finished())
             .finish()
     }
 }

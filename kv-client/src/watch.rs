@@ -11,13 +11,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures::channel::mpsc;
-use futures::stream::{self, Stream};
+use futures_channel::mpsc;
+use futures_util::stream::{self, Stream};
 use http::Uri;
 use kv_proto::etcdserverpb::watch_client::WatchClient;
 use kv_proto::etcdserverpb::watch_request::RequestUnion;
 use kv_proto::etcdserverpb::{
-    ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use kv_proto::mvccpb::Event;
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ use crate::classify::{Failure, FailureKind};
 use crate::connection::Channel;
 use crate::cursor::{Cursor, RevisionTooLarge};
 use crate::failover;
+use crate::keys::revision_of;
 use crate::{Client, Error};
 
 /// The pause before a watch is created again if the last attempt failed, or ended soon after it
@@ -70,6 +72,10 @@ pub enum WatchItem {
 }
 
 /// A watch on a key or a range. Dropping it also ends it on the server.
+///
+/// As in etcd, a watch does not notice a restore that takes the store back to an earlier revision:
+/// it waits for the revision at which it was. [`Client::follow`] and
+/// [`LiveCopy`](crate::LiveCopy) read the keys again.
 pub struct Watch {
     client: Client,
     create_request: WatchCreateRequest,
@@ -79,6 +85,8 @@ pub struct Watch {
     /// Whether the server's periodic progress notifications are returned to the application.
     wants_periodic_progress: bool,
     header: ResponseHeader,
+    /// Whether the watch has resumed on a server that lacked revisions which it had returned.
+    may_be_ahead: bool,
     state: WatchState,
 }
 
@@ -129,6 +137,7 @@ impl Client {
             created_revision: header.revision,
             wants_periodic_progress,
             header,
+            may_be_ahead: false,
             state: WatchState::Connected(Box::new(stream)),
         })
     }
@@ -200,6 +209,24 @@ impl Watch {
                 request_union: Some(request),
             });
         }
+    }
+
+    /// Whether the store lacks revisions that this watch has returned, as after a restore that did
+    /// not skip revisions. Sends a request only after the watch has resumed on a server that lacked
+    /// them, which may just have been behind its leader. Cancel-safe.
+    pub(crate) async fn is_ahead_of_store(&mut self) -> Result<bool, Error> {
+        if !self.may_be_ahead {
+            return Ok(false);
+        }
+
+        let request = RangeRequest {
+            key: self.create_request.key.clone(),
+            count_only: true,
+            ..Default::default()
+        };
+        let revision = revision_of(self.client.range(request).await?.header);
+        self.may_be_ahead = revision + 1 < self.next_revision();
+        Ok(self.may_be_ahead)
     }
 
     /// Handles a response, or the end of the stream. Returns `None` if there is nothing to report
@@ -312,6 +339,7 @@ impl Watch {
             Ok((stream, header)) => {
                 self.cursor.on_created(header.revision);
                 self.header = header;
+                self.may_be_ahead |= header.revision + 1 < revision;
                 let endpoint = host_and_port(&stream.origin);
                 self.state = WatchState::Connected(Box::new(stream));
                 Ok(Some(WatchItem::Resumed { revision, endpoint }))

@@ -60,13 +60,14 @@ impl ClientFiles {
     /// Reads the files. With `is_for_proxy`, a client certificate must not have a common name.
     fn load(&self, is_for_proxy: bool) -> Result<ClientConfigs, TlsError> {
         let flags = self.flags;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let refused = |source| TlsError::Refused {
+            flag: flags.ca,
+            source,
+        };
+        let provider = Arc::new(crate::crypto::provider().map_err(refused)?);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
-            .map_err(|source| TlsError::Refused {
-                flag: flags.ca,
-                source,
-            })?;
+            .map_err(refused)?;
 
         let trust_store = match &self.ca {
             _ if self.insecure_skip_verify => None,

@@ -2,13 +2,12 @@
 //!
 //! Only handshakes count. An open connection still shows the old certificate after a renewal.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, sync::Mutex};
 
-use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::validity::renewal_notice_s;
+use crate::{sync, validity::renewal_notice_s};
 
 /// How many clients a listener remembers. Further ones are not reported until there is room.
 const EXPIRING_CLIENTS_MAX: usize = 256;
@@ -76,7 +75,7 @@ impl ExpiringClients {
         not_after: i64,
         now_s: i64,
     ) -> bool {
-        let mut clients = self.0.lock();
+        let mut clients = sync::lock(&self.0);
         // The notice period is how long before its expiry a certificate should be renewed.
         if not_after - now_s > renewal_notice_s(not_before, not_after) {
             clients.remove(client);
@@ -103,7 +102,7 @@ impl ExpiringClients {
 
     /// When the first of the certificates expires, among those that are still valid.
     pub(crate) fn next_expiry(&self, now_s: i64) -> Option<i64> {
-        let clients = self.0.lock();
+        let clients = sync::lock(&self.0);
         let recent = clients
             .values()
             .filter(|handshake| is_recent(handshake.seen_at_s, now_s));

@@ -1,9 +1,11 @@
 //! Addresses and TLS for all programs: certificate files, handshakes and connections.
 //!
-//! TLS 1.2 is the minimum, implemented by rustls with aws-lc-rs; servers can be stricter
+//! TLS 1.2 is the minimum, implemented by rustls; servers can be stricter
 //! ([`Protocols`]). Changed files are reloaded without a restart; if they do not fit together, the
 //! old ones remain in use. Errors in the files are reported at startup with the name of the flag
 //! and the file. Handshakes are limited to [`HANDSHAKE_TIMEOUT`].
+//!
+//! The feature `aws-lc`, which is the default, or `ring` chooses the crypto provider.
 //!
 //! Callers define the flags, and decide what the owner of a certificate ([`PeerCertificate`]) may
 //! do.
@@ -15,6 +17,7 @@ pub mod address;
 mod client;
 mod connector;
 mod corked;
+mod crypto;
 mod der;
 mod error;
 mod expiring_clients;
@@ -32,6 +35,7 @@ mod signature;
 // Rewrites certificates that Go accepts into a form that rustls can verify.
 mod stand_in;
 mod stream;
+mod sync;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trust;

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use rustls::{
     CipherSuite, ProtocolVersion, SupportedProtocolVersion,
-    crypto::{CryptoProvider, aws_lc_rs::default_provider},
+    crypto::CryptoProvider,
     version::{TLS12, TLS13},
 };
+
+use crate::crypto;
 
 /// A version of TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,9 +47,10 @@ impl Protocols {
     #[must_use]
     pub fn are_possible(&self) -> bool {
         let versions = self.versions();
-        let provider = self.provider();
-        let mut suites = provider.cipher_suites.iter();
-        suites.any(|suite| versions.contains(&suite.version()))
+        self.provider().is_ok_and(|provider| {
+            let mut suites = provider.cipher_suites.iter();
+            suites.any(|suite| versions.contains(&suite.version()))
+        })
     }
 
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
@@ -59,15 +62,15 @@ impl Protocols {
     }
 
     /// The default crypto provider, restricted to the accepted cipher suites.
-    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = default_provider();
+    pub(crate) fn provider(&self) -> Result<Arc<CryptoProvider>, rustls::Error> {
+        let mut provider = crypto::provider()?;
         if let Some(suites) = &self.suites {
             provider.cipher_suites.retain(|suite| {
                 suite.version().version == ProtocolVersion::TLSv1_3
                     || suites.contains(&suite.suite())
             });
         }
-        provider.into()
+        Ok(provider.into())
     }
 }
 
@@ -89,7 +92,8 @@ pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
             .is_some_and(|suite_name| spellings.iter().any(|spelling| spelling == suite_name))
     })?;
 
-    let supported = default_provider().cipher_suites;
+    let supported =
+        crypto::provider().map_or_else(|_| Vec::new(), |provider| provider.cipher_suites);
     let is_supported = supported.iter().any(|candidate| candidate.suite() == suite);
     Some((suite, is_supported))
 }

@@ -3,14 +3,11 @@
 use std::{
     os::unix::fs::MetadataExt,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, Instant, SystemTime},
 };
 
-use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-
-use crate::TlsError;
+use crate::{TlsError, sync};
 
 /// Minimum interval between checks of the files. They are only checked when the value is used.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +46,7 @@ struct LastCheck {
 pub(crate) struct ReloadingValue<T> {
     paths: Vec<PathBuf>,
     load: Loader<T>,
-    current: ArcSwap<T>,
+    current: Mutex<Arc<T>>,
     last_check: Mutex<LastCheck>,
     reload_error: Mutex<Option<String>>,
 }
@@ -66,7 +63,7 @@ impl<T> ReloadingValue<T> {
         // Read the versions before loading, so that the next check notices any change in between.
         let versions = paths.iter().map(file_version).collect();
         Ok(ReloadingValue {
-            current: ArcSwap::from_pointee(load()?),
+            current: Mutex::new(Arc::new(load()?)),
             paths,
             load: Box::new(load),
             last_check: Mutex::new(LastCheck {
@@ -81,7 +78,7 @@ impl<T> ReloadingValue<T> {
     /// the last valid value is kept.
     pub(crate) fn current(&self) -> Arc<T> {
         // If another thread is checking the files, use the current value instead of waiting.
-        if let Some(mut last_check) = self.last_check.try_lock()
+        if let Some(mut last_check) = sync::try_lock(&self.last_check)
             && last_check.time.elapsed() >= CHECK_INTERVAL
         {
             last_check.time = Instant::now();
@@ -94,7 +91,7 @@ impl<T> ReloadingValue<T> {
             }
         }
 
-        self.current.load_full()
+        Arc::clone(&sync::lock(&self.current))
     }
 
     pub(crate) fn paths(&self) -> &[PathBuf] {
@@ -103,17 +100,17 @@ impl<T> ReloadingValue<T> {
 
     /// Why the files could not be used when they last changed; `None` if they were loaded.
     pub(crate) fn reload_error(&self) -> Option<String> {
-        self.reload_error.lock().clone()
+        sync::lock(&self.reload_error).clone()
     }
 
     fn reload(&self) {
         let loaded = (self.load)();
-        *self.reload_error.lock() = loaded.as_ref().err().map(ToString::to_string);
+        *sync::lock(&self.reload_error) = loaded.as_ref().err().map(ToString::to_string);
 
         match loaded {
             Ok(value) => {
                 tracing::info!(files = ?self.paths, "reloaded certificates");
-                self.current.store(Arc::new(value));
+                *sync::lock(&self.current) = Arc::new(value);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot use the changed certificates; keeping the old ones")

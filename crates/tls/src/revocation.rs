@@ -13,9 +13,9 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
-use parking_lot::Mutex;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, TrustAnchor},
@@ -26,7 +26,7 @@ use x509_parser::{
     x509::X509Version,
 };
 
-use crate::{TlsError, der, files, pem, signature};
+use crate::{TlsError, der, files, pem, signature, sync};
 
 /// A file with revocation lists, in PEM or DER.
 #[derive(Debug, Clone)]
@@ -185,7 +185,7 @@ impl List {
 
     /// Whether the list is authentic. A success is remembered, because a list can be large.
     fn verify(&self, issuer_key: &[u8]) -> bool {
-        let mut unverified = self.unverified.lock();
+        let mut unverified = sync::lock(&self.unverified);
         unverified.take_if(|der| signature::is_signed_by(der, issuer_key));
         unverified.is_none()
     }

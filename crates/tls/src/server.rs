@@ -109,7 +109,13 @@ impl ServerFiles {
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {
         let flags = self.flags;
-        let provider = self.protocols.provider();
+        let provider = self
+            .protocols
+            .provider()
+            .map_err(|source| TlsError::Refused {
+                flag: flags.cert,
+                source,
+            })?;
         let certified_key = files::load_certified_key(flags, &self.cert, &self.key, &provider)?;
         let mut validities = Vec::from_iter(Validity::from_chain(flags.cert, &certified_key.cert));
 

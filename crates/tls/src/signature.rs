@@ -3,9 +3,9 @@
 //! The algorithms are those of handshakes, so that every CA whose certificates are accepted can
 //! also revoke them. x509-parser lacks some of those, such as ECDSA with P-521 or SHA-512.
 
-use rustls::{crypto::aws_lc_rs::default_provider, pki_types::SignatureVerificationAlgorithm};
-use x509_parser::prelude::{CertificateRevocationList, FromDer, SubjectPublicKeyInfo};
+use rustls::pki_types::SignatureVerificationAlgorithm;
 
+use crate::crypto;
 use crate::der::{self, Element};
 
 /// Whether the owner of `public_key`, a `SubjectPublicKeyInfo`, has signed a certificate or a
@@ -45,7 +45,10 @@ fn has_handshake_signature(signed: &[u8], public_key: &[u8]) -> bool {
 }
 
 /// Lists may also use the algorithms that only x509-parser has, such as RSA with SHA-1.
+#[cfg(any(feature = "aws-lc", feature = "ring"))]
 fn has_legacy_signature(list: &[u8], public_key: &[u8]) -> bool {
+    use x509_parser::prelude::{CertificateRevocationList, FromDer, SubjectPublicKeyInfo};
+
     match (
         CertificateRevocationList::from_der(list),
         SubjectPublicKeyInfo::from_der(public_key),
@@ -55,12 +58,18 @@ fn has_legacy_signature(list: &[u8], public_key: &[u8]) -> bool {
     }
 }
 
+#[cfg(not(any(feature = "aws-lc", feature = "ring")))]
+fn has_legacy_signature(_list: &[u8], _public_key: &[u8]) -> bool {
+    false
+}
+
 /// One identifier can stand for several algorithms, because ECDSA's does not name the curve.
 fn algorithms_with_id(
     id: &[u8],
 ) -> impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm> {
-    let all = default_provider().signature_verification_algorithms.all;
-    all.iter()
+    let all = crypto::provider().map(|provider| provider.signature_verification_algorithms.all);
+    all.unwrap_or_default()
+        .iter()
         .copied()
         .filter(move |algorithm| algorithm.signature_alg_id().as_ref() == id)
 }

@@ -8,7 +8,6 @@ mod blocks;
 
 use std::{io, path::Path};
 
-use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 pub use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 
@@ -57,8 +56,11 @@ pub fn private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
     // As in Go, the contents decide the format: people who add markers by hand often choose the
     // wrong ones.
     let block = find_block(&file, BlockKind::PrivateKey)?;
+    let keys = crate::crypto::provider()
+        .map_err(io::Error::other)?
+        .key_provider;
     let weakness = match PrivateKeyDer::try_from(block_der(block)?.to_vec()) {
-        Ok(key) if any_supported_type(&key).is_ok() => return Ok(key),
+        Ok(key) if keys.load_private_key(key.clone_key()).is_ok() => return Ok(key),
         // The crypto library rejects the key. Check for a weakness, to give a more precise reason.
         Ok(key) => weak_key::private_key_weakness(&key),
         Err(_) => None,

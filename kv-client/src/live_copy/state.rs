@@ -1,0 +1,155 @@
+//! The contents and problems of a live copy, and how the items of a watch change them.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use kv_proto::mvccpb::KeyValue;
+use kv_proto::mvccpb::event::EventType;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::CopyProblem;
+use crate::{Document, Documents, Error, Followed, Mirrored};
+
+pub(super) struct State<T> {
+    pub(super) documents: Mirrored<T>,
+    pub(super) change_count: u64,
+    /// The current problems, numbered from 1 in the order in which they arose.
+    pub(super) problems: BTreeMap<u64, CopyProblem>,
+    pub(super) is_connected: bool,
+    problem_count: u64,
+    /// The number of the current refusal.
+    refusal: Option<u64>,
+    /// Every stored document, valid or not, by name.
+    stored: HashMap<String, Stored>,
+}
+
+struct Stored {
+    /// Recognizes a document that is read again. After a restore, the same revision can have
+    /// another value, so the hash covers both.
+    hash: u64,
+    /// The number of its problem, if it is invalid.
+    problem: Option<u64>,
+}
+
+impl<T: Serialize + DeserializeOwned + Clone> State<T> {
+    pub(super) fn apply(&mut self, documents: &Documents<T>, item: Followed) {
+        self.is_connected = true;
+        let refusal = self.refusal.take();
+        self.remove_problem(refusal);
+
+        match item {
+            Followed::All(kvs) => self.replace_all(documents, &kvs),
+            Followed::Events(events) => {
+                for event in &events {
+                    match (event.r#type(), &event.kv) {
+                        (EventType::Put, Some(kv)) => {
+                            self.put(documents.name_of(kv), kv, documents)
+                        }
+                        (EventType::Delete, Some(kv)) => self.delete(&documents.name_of(kv)),
+                        (_, None) => {}
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, prefix: &str, error: Error) {
+        if self.is_connected {
+            tracing::warn!(prefix, %error, "cannot follow the documents; trying again");
+        }
+        self.is_connected = false;
+
+        if error.is_refusal() && self.refusal.is_none() {
+            self.refusal = Some(self.add_problem(CopyProblem::Refused(error)));
+        }
+    }
+
+    fn replace_all(&mut self, documents: &Documents<T>, kvs: &[KeyValue]) {
+        let mut absent: HashSet<String> = self.stored.keys().cloned().collect();
+        for kv in kvs {
+            let name = documents.name_of(kv);
+            absent.remove(&name);
+            self.put(name, kv, documents);
+        }
+
+        for name in absent {
+            self.delete(&name);
+        }
+    }
+
+    fn put(&mut self, name: String, kv: &KeyValue, documents: &Documents<T>) {
+        let mut hasher = DefaultHasher::new();
+        (kv.mod_revision, &kv.value).hash(&mut hasher);
+        let hash = hasher.finish();
+        match self.stored.get(&name) {
+            Some(stored) if stored.hash == hash => return,
+            Some(stored) => self.remove_problem(stored.problem),
+            None => {}
+        }
+
+        let revision = kv.mod_revision;
+        let problem = match serde_json::from_slice(&kv.value) {
+            Ok(value) => {
+                let document = Document {
+                    name: name.clone(),
+                    value,
+                    revision,
+                };
+                self.documents_mut().insert(name.clone(), document);
+                None
+            }
+            Err(error) => {
+                let problem = CopyProblem::Invalid {
+                    name: name.clone(),
+                    revision,
+                    message: error.to_string(),
+                };
+                tracing::warn!(prefix = documents.prefix(), %problem, "ignored a value");
+                Some(self.add_problem(problem))
+            }
+        };
+        self.stored.insert(name, Stored { hash, problem });
+    }
+
+    fn delete(&mut self, name: &str) {
+        let problem = self.stored.remove(name).and_then(|stored| stored.problem);
+        self.remove_problem(problem);
+
+        if self.documents.contains_key(name) {
+            self.documents_mut().remove(name);
+        }
+    }
+
+    /// Copies the map only if a reader still holds it.
+    fn documents_mut(&mut self) -> &mut BTreeMap<String, Document<T>> {
+        self.change_count += 1;
+        Arc::make_mut(&mut self.documents)
+    }
+
+    fn add_problem(&mut self, problem: CopyProblem) -> u64 {
+        self.problem_count += 1;
+        self.problems.insert(self.problem_count, problem);
+        self.problem_count
+    }
+
+    fn remove_problem(&mut self, number: Option<u64>) {
+        if let Some(number) = number {
+            self.problems.remove(&number);
+        }
+    }
+}
+
+impl<T> Default for State<T> {
+    fn default() -> State<T> {
+        State {
+            documents: Arc::default(),
+            change_count: 0,
+            problems: BTreeMap::new(),
+            is_connected: false,
+            problem_count: 0,
+            refusal: None,
+            stored: HashMap::new(),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A lease for one attempt to acquire a lock, which is revoked when it is dropped.
+//!
+//! Revoking is what makes every attempt cancel-safe. A request to enter the queue may still be on
+//! its way when its future is dropped. If the request arrives before the revocation, its key is
+//! deleted with the lease. If it arrives later, the server rejects it.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+
+use crate::{Client, Code, Error, Lease, LeaseLoss};
+
+/// Pause after a failed revocation.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A revocation is tried for this many TTLs. A new leader starts the TTL again, so after an outage
+/// the lease outlives its first one.
+const REVOCATION_TTLS: u32 = 2;
+/// How often a grant is sent while its outcome is unknown.
+const GRANT_ATTEMPTS: u32 = 3;
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    client: Client,
+    lease: Lease,
+    lock_name: Bytes,
+    ttl_s: i64,
+    /// A guard may be dropped on a thread outside the runtime.
+    runtime: Handle,
+    has_ended: bool,
+}
+
+impl Session {
+    /// If this future is dropped, at most a lease without keys remains, until it expires.
+    pub(crate) async fn start(
+        client: &Client,
+        lock_name: &Bytes,
+        ttl_s: i64,
+    ) -> Result<Session, Error> {
+        let mut attempts = 1;
+        let lease = loop {
+            match client.lease(ttl_s).await {
+                Err(Error::OutcomeUnknown { .. }) if attempts < GRANT_ATTEMPTS => attempts += 1,
+                // Whether an unused lease exists is of no concern to the caller.
+                Err(Error::OutcomeUnknown { message }) => return Err(Error::Timeout { message }),
+                result => break result?,
+            }
+        };
+
+        Ok(Session {
+            client: client.clone(),
+            lease,
+            lock_name: lock_name.clone(),
+            ttl_s,
+            runtime: Handle::current(),
+            has_ended: false,
+        })
+    }
+
+    pub(crate) fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Revokes the lease now. After an error or a cancellation, that continues in the background.
+    pub(crate) async fn end(mut self) -> Result<(), Error> {
+        let has_existed = revoke(&self.client, self.lease.id()).await?;
+        self.has_ended = true;
+
+        if has_existed {
+            Ok(())
+        } else {
+            Err(Error::LeaseLost(LeaseLoss::Ended))
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
+
+        let (client, id) = (self.client.clone(), self.lease.id());
+        let ttl = Duration::from_secs(self.ttl_s.max(1).unsigned_abs());
+        let pending = client.pending_releases();
+        pending.leases().insert(id, self.lock_name.clone());
+
+        self.runtime.spawn(async move {
+            let timeout = ttl.saturating_mul(REVOCATION_TTLS);
+            // Nothing renews the lease any more, so it also ends if this fails.
+            let _ = tokio::time::timeout(timeout, revoke_until_answered(&client, id)).await;
+            client.pending_releases().leases().remove(&id);
+        });
+    }
+}
+
+/// The leases that a client is revoking in the background, with the names of their locks.
+#[derive(Debug, Default)]
+pub(crate) struct PendingReleases(Mutex<HashMap<i64, Bytes>>);
+
+impl PendingReleases {
+    fn leases(&self) -> MutexGuard<'_, HashMap<i64, Bytes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn of_lock(&self, lock_name: &[u8]) -> Vec<i64> {
+        let leases = self.leases();
+        let of_lock = leases.iter().filter(|(_, name)| name[..] == *lock_name);
+        of_lock.map(|(id, _)| *id).collect()
+    }
+}
+
+/// Returns once no guard or attempt that this client has dropped is in the lock's queue any more.
+pub(crate) async fn finish_releases(client: &Client, lock_name: &[u8]) -> Result<(), Error> {
+    for id in client.pending_releases().of_lock(lock_name) {
+        match revoke(client, id).await {
+            // The caller has not asked for this write, and has certainly not acquired the lock.
+            Err(Error::OutcomeUnknown { message }) => return Err(Error::Timeout { message }),
+            result => result?,
+        };
+    }
+    Ok(())
+}
+
+async fn revoke_until_answered(client: &Client, id: i64) {
+    while let Err(error) = revoke(client, id).await {
+        tracing::debug!(lease = id, %error, "cannot release a lock");
+        if error.is_refusal() {
+            return;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Returns whether the lease existed.
+async fn revoke(client: &Client, id: i64) -> Result<bool, Error> {
+    match client.lease_revoke(id).await {
+        Ok(_) => Ok(true),
+        Err(Error::Rejected {
+            code: Code::NotFound,
+            ..
+        }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
