@@ -25,6 +25,7 @@ mod problem;
 mod request_id;
 mod runtime;
 mod service;
+mod visible;
 
 // An HTTP client.
 pub use http::Http;
@@ -43,3 +44,4 @@ pub use problem::Problem;
 pub use request_id::RequestId;
 pub use runtime::block_on;
 pub use service::{Args, Service, retry};
+pub use visible::check_visible;
