@@ -25,6 +25,7 @@ mod problem;
 mod request_id;
 mod runtime;
 mod service;
+mod setup;
 mod visible;
 
 // An HTTP client.
@@ -44,4 +45,12 @@ pub use problem::Problem;
 pub use request_id::RequestId;
 pub use runtime::block_on;
 pub use service::{Args, Service, retry};
+// Hidden like `internals`, because this crate is never published and gets no new public items.
+#[doc(hidden)]
 pub use visible::check_visible;
+
+/// For the examples. Not part of the public interface.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::setup::{Rights, Setup};
+}
