@@ -5,6 +5,8 @@
 //! | `POST /books` `{"title", "author", "copies"}` | 201 and the book |
 //! | `GET /books`, `GET /books/{id}` | `{"book_id", "title", "author", "copies", "available"}` |
 //! | `GET /books?q=austen+emma` | the books that have all these words in their title or author |
+//! | `PATCH /books/{id}` with some fields of `POST` | the corrected book, or 409 if more copies are taken |
+//! | `DELETE /books/{id}` | 204, or 409 while a copy is taken |
 //! | `PUT /books/{id}/loans/{loan}/reserved` | 204: reserves a copy for ten minutes |
 //! | `PUT /books/{id}/loans/{loan}/lent` | 204: lends the reserved copy |
 //! | `PUT /books/{id}/loans/{loan}/returned` | 204: takes it back |
@@ -13,9 +15,12 @@
 //! could take copies without a loan.
 //!
 //! The copies of a book are numbered. A copy is taken as long as a document (a JSON value in the
-//! store) exists under its number. Creating a document fails if it already exists, so two users
-//! never get the same copy. The document of a reservation is attached to a lease, and is deleted
-//! when the lease expires.
+//! store) exists under its number. The document of a reservation is attached to a lease, and is
+//! deleted when the lease expires.
+//!
+//! Reserving a copy, correcting a book and removing it all depend on the book and on its taken
+//! copies. Each is one transaction, which fails if the book has changed or a copy was taken since
+//! they were read. So no more copies are ever taken than the book has.
 
 use std::collections::HashMap;
 
@@ -24,11 +29,14 @@ use axum::extract::{Path, Query, State};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 use example_service::{Input, Problem, new_id};
-use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
-use kv_client::{Client, Document, DocumentError, Documents};
+use http::{HeaderMap, StatusCode};
+use kv_client::proto::etcdserverpb::Compare;
+use kv_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kv_client::{Client, Document, DocumentError, Documents, Error, Transaction, prefix_end};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::password::authorization_header;
+use crate::forms::{add_once, check_text};
+use crate::prefixes::{BOOKS, COPIES};
 use crate::rules::Stage;
 use crate::search::Search;
 
@@ -54,12 +62,22 @@ const SAMPLES: [(&str, &str, u32); 6] = [
 ];
 
 /// A book, stored under the ID.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Book {
     title: String,
     author: String,
     copies: u32,
+}
+
+/// The fields of a book to replace. The others stay, so two librarians can correct different fields
+/// at the same time.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Correction {
+    title: Option<String>,
+    author: Option<String>,
+    copies: Option<u32>,
 }
 
 /// The loan that holds a copy, stored under `BOOK/COPY`.
@@ -72,28 +90,42 @@ struct CopyHolder {
 
 impl Book {
     fn validate(&self) -> Result<(), Problem> {
-        for (field, text) in [("title", &self.title), ("author", &self.author)] {
-            if text.trim().is_empty() || text.chars().count() > 200 {
-                return Err(Problem::invalid(field, "expected 1 to 200 characters"));
-            }
-        }
+        check_text("title", &self.title)?;
+        check_text("author", &self.author)?;
+        check_copies(self.copies)
+    }
 
-        if !(1..=COPIES_MAX).contains(&self.copies) {
-            return Err(Problem::invalid(
-                "copies",
-                format!("expected 1 to {COPIES_MAX}"),
-            ));
+    /// Leaves the other fields unchecked, because an earlier release may have stored them.
+    fn correct(&mut self, correction: &Correction) -> Result<(), Problem> {
+        if let Some(title) = &correction.title {
+            check_text("title", title)?;
+            self.title.clone_from(title);
         }
-        Ok(())
+        if let Some(author) = &correction.author {
+            check_text("author", author)?;
+            self.author.clone_from(author);
+        }
+        self.copies = correction.copies.unwrap_or(self.copies);
+        check_copies(self.copies)
     }
 
     /// The number of a copy that is neither reserved nor lent.
     fn find_free_copy(&self, holders: &[Document<CopyHolder>]) -> Result<String, Problem> {
         let mut copies = (1..=self.copies).map(|copy| copy.to_string());
         let free = copies.find(|copy| holders.iter().all(|holder| holder.name != *copy));
+        // After a correction, a taken copy can have a number above `copies`.
+        let free = free.filter(|_| holders.len() < self.copies as usize);
         let message = "all copies are taken: try again when one has been returned";
         free.ok_or_else(|| Problem::new(StatusCode::CONFLICT, message))
     }
+}
+
+fn check_copies(copies: u32) -> Result<(), Problem> {
+    if !(1..=COPIES_MAX).contains(&copies) {
+        let message = format!("expected 1 to {COPIES_MAX}");
+        return Err(Problem::invalid("copies", message));
+    }
+    Ok(())
 }
 
 /// The service for books.
@@ -132,15 +164,24 @@ impl Books {
     pub(crate) fn new(store: &Client) -> Books {
         Books {
             store: store.clone(),
-            books: Documents::new(store, "library/books/"),
-            holders: Documents::new(store, "library/copies/"),
+            books: Documents::new(store, BOOKS),
+            holders: Documents::new(store, COPIES),
         }
     }
 
     pub(crate) fn router(self) -> Router {
         Router::new()
             .route("/books", get(list_books).post(add_book))
-            .route("/books/{id}", get(get_book))
+            .route(
+                "/books/{id}",
+                get(get_book).patch(correct_book).delete(remove_book),
+            )
+            .with_state(self)
+    }
+
+    /// The routes for the service `loans`.
+    pub(crate) fn internal_router(self) -> Router {
+        Router::new()
             .route("/books/{id}/loans/{loan}/{stage}", put(set_copy_stage))
             .with_state(self)
     }
@@ -161,6 +202,66 @@ impl Books {
         Ok(())
     }
 
+    /// Corrects a book, unless it would have fewer copies than are taken. It is safe to repeat.
+    async fn correct(&self, book_id: &str, correction: &Correction) -> Result<BookView, Problem> {
+        while let Some(mut book) = self.books.edit(book_id).await? {
+            book.correct(correction)?;
+            let holders = self.list_holders(book_id).await?;
+            let taken = holders.len();
+            if taken > book.copies as usize {
+                let message = format!("{taken} copies are lent or reserved: keep at least {taken}");
+                return Err(Problem::conflict("copies", message));
+            }
+
+            let transaction = self.if_as_read(book.document(), &holders);
+            match transaction.change(book.put()?).commit().await {
+                Ok(_) => return Ok(BookView::new(book.document().clone(), taken)),
+                Err(Error::ConditionFailed { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(Problem::not_found("such book"))
+    }
+
+    /// Removes a book of which no copy is taken. It is safe to repeat.
+    async fn remove(&self, book_id: &str) -> Result<(), Problem> {
+        while let Some(book) = self.books.get(book_id).await? {
+            let holders = self.list_holders(book_id).await?;
+            if !holders.is_empty() {
+                let message = "a copy of this book is lent or reserved: it must be returned first";
+                return Err(Problem::new(StatusCode::CONFLICT, message));
+            }
+
+            let transaction = self.if_as_read(&book, &holders);
+            match transaction
+                .change(self.books.remove(book_id))
+                .commit()
+                .await
+            {
+                Err(Error::ConditionFailed { .. }) => {}
+                removed => return Ok(removed.map(drop)?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a transaction that fails if the book has changed, or if a copy has been taken since
+    /// `holders` were read.
+    fn if_as_read(&self, book: &Document<Book>, holders: &[Document<CopyHolder>]) -> Transaction {
+        let prefix = format!("{COPIES}{}/", book.name);
+        let newest = holders.iter().map(|holder| holder.revision).max();
+        // With `range_end`, a condition must hold for every key with the prefix.
+        let no_newer_holder = Compare {
+            range_end: prefix_end(prefix.as_bytes()),
+            key: prefix.into(),
+            target: CompareTarget::Create.into(),
+            result: CompareResult::Less.into(),
+            target_union: Some(TargetUnion::CreateRevision(newest.unwrap_or(0) + 1)),
+        };
+        let transaction = self.store.transaction().when(self.books.unchanged(book));
+        transaction.when(no_newer_holder)
+    }
+
     /// Moves the copy of a loan to a stage. It is safe to repeat.
     pub(crate) async fn set_copy_stage(
         &self,
@@ -177,14 +278,14 @@ impl Books {
 
     /// Reserves a copy, unless the loan already has one.
     async fn reserve(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
-        let book = self.get(book_id).await?.value;
         loop {
+            let book = self.get(book_id).await?;
             let holders = self.list_holders(book_id).await?;
             if holders.iter().any(|holder| holder.value.loan_id == loan_id) {
                 return Ok(());
             }
 
-            let copy = book.find_free_copy(&holders)?;
+            let copy = book.value.find_free_copy(&holders)?;
             let holder = CopyHolder {
                 loan_id: loan_id.to_owned(),
                 is_lent: false,
@@ -195,23 +296,19 @@ impl Books {
             let lease = self
                 .store
                 .lease_grant(RESERVATION_TTL_S, any_lease_id)
-                .await?
-                .id;
-            match self
-                .holders_of(book_id)
-                .with_lease(lease)
-                .create(&copy, holder)
-                .await
-            {
-                // Another request has taken this copy, so try again with another one.
-                Err(DocumentError::Exists(_)) => self.store.lease_revoke(lease).await?,
-                created => return Ok(created.map(drop)?),
+                .await?;
+            let leased_holders = self.holders_of(book_id).with_lease(lease.id);
+            let take_copy = leased_holders.put(&copy, &holder)?;
+            let transaction = self.if_as_read(&book, &holders);
+            match transaction.change(take_copy).commit().await {
+                Err(Error::ConditionFailed { .. }) => self.store.lease_revoke(lease.id).await?,
+                reserved => return Ok(reserved.map(drop)?),
             };
         }
     }
 
-    /// Lends the reserved copy. The update detaches the document from the reservation's lease, so
-    /// the copy stays taken until it is returned.
+    /// Lends the reserved copy. Unlike `modify`, `update` detaches the document from the
+    /// reservation's lease, so the copy stays taken until it is returned.
     async fn lend(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
         while let Some(mut copy) = self.find_copy_for_loan(book_id, loan_id).await? {
             if copy.value.is_lent {
@@ -325,11 +422,33 @@ async fn list_matching<T: Serialize + DeserializeOwned>(
 
 async fn add_book(
     State(books): State<Books>,
+    headers: HeaderMap,
     Input(book): Input<Book>,
 ) -> Result<(StatusCode, Json<BookView>), Problem> {
     book.validate()?;
-    let added = books.books.create(&new_id(), book).await?;
-    Ok((StatusCode::CREATED, Json(books.view(added).await?)))
+    let added = add_once(&books.books, &headers, book).await?;
+    // The copies are not read, because an error would now report an added book as a failure.
+    let taken_copies = 0;
+    Ok((
+        StatusCode::CREATED,
+        Json(BookView::new(added, taken_copies)),
+    ))
+}
+
+async fn correct_book(
+    State(books): State<Books>,
+    Path(id): Path<String>,
+    Input(correction): Input<Correction>,
+) -> Result<Json<BookView>, Problem> {
+    books.correct(&id, &correction).await.map(Json)
+}
+
+async fn remove_book(
+    State(books): State<Books>,
+    Path(id): Path<String>,
+) -> Result<StatusCode, Problem> {
+    books.remove(&id).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn list_books(
@@ -352,17 +471,7 @@ async fn get_book(
 async fn set_copy_stage(
     State(books): State<Books>,
     Path((id, loan_id, stage)): Path<(String, String, Stage)>,
-    headers: HeaderMap,
 ) -> Result<StatusCode, Problem> {
-    let expected = authorization_header(&books.store).await?;
-    if headers
-        .get(AUTHORIZATION)
-        .is_none_or(|sent| *sent != expected)
-    {
-        let message = "only the service for loans may do this: use /loans";
-        return Err(Problem::new(StatusCode::FORBIDDEN, message));
-    }
-
     books.set_copy_stage(&id, &loan_id, stage).await?;
     Ok(StatusCode::NO_CONTENT)
 }

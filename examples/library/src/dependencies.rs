@@ -8,8 +8,8 @@ use http::{Method, StatusCode, header::AUTHORIZATION};
 use kv_client::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::access::service_password;
 use crate::books::Books;
-use crate::password::authorization_header;
 use crate::rules::{Loan, Stage};
 use crate::users::Users;
 
@@ -39,8 +39,8 @@ impl Dependencies {
         match self {
             Self::Local { users, .. } => users.get(user).await.map(drop),
             Self::Remote { http, .. } => {
-                let authorization = None;
-                send(http, Method::GET, &["users", user], authorization).await
+                let password = None;
+                send(http, Method::GET, &["users", user], password).await
             }
         }
     }
@@ -56,33 +56,27 @@ impl Dependencies {
             Self::Remote { http, store } => {
                 let stage = format!("{stage:?}").to_lowercase();
                 let path = ["books", &loan.book_id, "loans", &loan.loan_id, &stage];
-                // The header has a password that the services share, which is kept in the store.
-                send(
-                    http,
-                    Method::PUT,
-                    &path,
-                    Some(authorization_header(store).await?),
-                )
-                .await
+                let password = service_password(store).await?;
+                send(http, Method::PUT, &path, Some(password)).await
             }
         }
     }
 }
 
-/// Sends a request without a body. The first part of the path names the service. `authorization`
-/// is the value of the `Authorization` header, for paths that only other services may call.
+/// Sends a request without a body. The first part of the path names the service. `password` is for
+/// paths that only other services may call.
 async fn send(
     http: &Http,
     method: Method,
     path: &[&str],
-    authorization: Option<String>,
+    password: Option<String>,
 ) -> Result<(), Problem> {
     let segments = path
         .iter()
         .map(|part| format!("/{}", utf8_percent_encode(part, NON_ALPHANUMERIC)));
     let mut request = http.request(method, &segments.collect::<String>());
-    if let Some(authorization) = authorization {
-        request = request.header(AUTHORIZATION, authorization);
+    if let Some(password) = password {
+        request = request.header(AUTHORIZATION, format!("Bearer {password}"));
     }
 
     let unavailable = |reason: String| {

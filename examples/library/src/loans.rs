@@ -2,8 +2,9 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"loan_id", "user_id", "book_id", "due_at", "stage", "overdue"}` |
+//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"loan_id", "user_id", "book_id", "due_at", "stage", "renewed", "overdue"}` |
 //! | `GET /loans/{user}` | the user's loans |
+//! | `PUT /loans/{user}/{book}/renewal` | the loan, which is extended the first time |
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
 //!
@@ -11,18 +12,26 @@
 //! holds even if requests arrive at the same time. The copies of the books belong to another
 //! service, and no transaction covers both. So a loan records its [`Stage`], and a background task
 //! finishes any loan that an interrupted request has left between two steps.
+//!
+//! The ID of a loan is made of the user, the book, and the revision of the user's document, and the
+//! loan is stored only while the document has that revision. So a double click, or a repetition of
+//! an interrupted request, shares the reservation of the first request instead of competing with
+//! it, and no ID is stored twice.
 
 use axum::extract::{Path, State};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use chrono::{TimeDelta, Utc};
-use example_service::{Input, Problem, new_id, retry};
+use example_service::{Input, Problem, retry};
 use http::StatusCode;
-use kv_client::{Client, Document, Documents};
+use kv_client::proto::etcdserverpb::Compare;
+use kv_client::proto::etcdserverpb::compare::CompareResult;
+use kv_client::{Client, Document, DocumentError, Documents, Error};
 use serde::{Deserialize, Serialize};
 
 use crate::dependencies::Dependencies;
-use crate::rules::{Loan, Stage, add_loan, confirm_or_remove, mark_returned};
+use crate::prefixes::{LOANS, USERS};
+use crate::rules::{Loan, Stage, add_loan, confirm_or_remove, mark_returned, renew};
 
 /// The most users whose loans a list contains.
 const LIST_MAX: u32 = 10_000;
@@ -64,7 +73,7 @@ pub(crate) struct Loans {
     loans: Documents<Vec<Loan>>,
     /// The services for users and books.
     dependencies: Dependencies,
-    loan_days: u32,
+    loan_period: TimeDelta,
 }
 
 impl Loans {
@@ -72,9 +81,9 @@ impl Loans {
     pub(crate) fn start(store: &Client, dependencies: Dependencies, loan_days: u32) -> Loans {
         let loans = Loans {
             store: store.clone(),
-            loans: Documents::new(store, "library/loans/"),
+            loans: Documents::new(store, LOANS),
             dependencies,
-            loan_days,
+            loan_period: TimeDelta::days(loan_days.into()),
         };
         tokio::spawn(loans.clone().finish_pending_loans());
         loans
@@ -86,6 +95,7 @@ impl Loans {
             .route("/loans/overdue", get(list_overdue))
             .route("/loans/{user}", get(list_loans))
             .route("/loans/{user}/{book}", delete(return_book))
+            .route("/loans/{user}/{book}/renewal", put(renew_loan))
             .with_state(self)
     }
 
@@ -96,58 +106,86 @@ impl Loans {
         user: &str,
         change: impl Fn(&mut Vec<Loan>) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
-        loop {
-            let stored = self.loans.get(user).await?;
-            let unchanged_since_read = self.loans.as_read(user, stored.as_ref());
-            let mut loans = stored.map(|stored| stored.value).unwrap_or_default();
+        while let Some(mut loans) = self.loans.edit(user).await? {
+            let before = loans.to_vec();
             let outcome = change(&mut loans)?;
-
-            let put = self.loans.put(user, &loans)?;
-            let written_revision = self
-                .store
-                .change_if(vec![unchanged_since_read], vec![put])
-                .await?;
-            if written_revision.is_some() {
+            if *loans == before {
                 return Ok(outcome);
             }
+            match loans.save().await {
+                Err(DocumentError::Changed(_)) => {}
+                saved => return Ok(saved.map(|_| outcome)?),
+            }
         }
+        change(&mut Vec::new())
     }
 
     /// Reserves a copy and stores the loan. If the user already has this book, returns that loan
     /// instead.
-    async fn begin_loan(&self, new_loan: Loan) -> Result<Loan, Problem> {
-        // First apply the rules without storing the result, so that no copy is reserved needlessly.
-        let stored = self.loans.get(&new_loan.user_id).await?;
-        let loan = add_loan(
-            &mut stored.map(|stored| stored.value).unwrap_or_default(),
-            &new_loan,
-        )?;
-        if loan != new_loan {
-            return Ok(loan);
+    async fn begin_loan(&self, request: &BorrowRequest) -> Result<Loan, Problem> {
+        loop {
+            self.dependencies.check_user(&request.user_id).await?;
+            let stored = self.loans.get(&request.user_id).await?;
+            let new_loan = self.new_loan(request, stored.as_ref());
+            let unchanged = self.loans.as_read(&request.user_id, stored.as_ref());
+
+            // The rules come first, so that no copy is reserved needlessly.
+            let mut loans = stored.map(|stored| stored.value).unwrap_or_default();
+            let loan = add_loan(&mut loans, &new_loan)?;
+            if loan != new_loan {
+                return Ok(loan);
+            }
+            self.dependencies
+                .set_copy_stage(&loan, Stage::Reserved)
+                .await?;
+
+            let transaction = self.store.transaction().when(unchanged);
+            let transaction = transaction.when(self.user_exists(&loan.user_id));
+            let put = self.loans.put(&loan.user_id, &loans)?;
+            match transaction.change(put).commit().await {
+                Ok(_) => return Ok(loan),
+                Err(Error::ConditionFailed { .. }) => self.release_unless_stored(&loan).await?,
+                // The loan may have been stored, and then needs its reservation.
+                Err(error) => return Err(error.into()),
+            }
         }
+    }
 
-        self.dependencies
-            .set_copy_stage(&new_loan, Stage::Reserved)
-            .await?;
-        let store_result = self
-            .update_loans(&new_loan.user_id, |loans| add_loan(loans, &new_loan))
-            .await;
+    fn new_loan(&self, request: &BorrowRequest, stored: Option<&Document<Vec<Loan>>>) -> Loan {
+        let BorrowRequest { user_id, book_id } = request;
+        let revision = stored.map_or(0, |stored| stored.revision);
+        Loan {
+            loan_id: format!("{user_id}-{book_id}-{revision}"),
+            user_id: user_id.clone(),
+            book_id: book_id.clone(),
+            due_at: Utc::now() + self.loan_period,
+            stage: Stage::Reserved,
+            renewed: false,
+        }
+    }
 
-        // A conflict means that the user has reached the limit. After any other error, the loan may
-        // have been stored, and then needs its reservation.
-        let is_reservation_unused = match &store_result {
-            Ok(loan) => *loan != new_loan,
-            Err(problem) => problem.status == StatusCode::CONFLICT,
-        };
-        if is_reservation_unused {
-            // Another request of the user was faster. If this fails, the reservation ends with its
-            // lease.
+    /// The condition that keeps a loan from being stored for a user who was just removed.
+    fn user_exists(&self, user: &str) -> Compare {
+        Compare {
+            result: CompareResult::NotEqual.into(),
+            ..Documents::<()>::new(&self.store, USERS).absent(user)
+        }
+    }
+
+    /// Frees the copy of a loan that can no longer be stored, unless an equal request has stored it.
+    async fn release_unless_stored(&self, loan: &Loan) -> Result<(), Problem> {
+        let stored = self.loans.get(&loan.user_id).await?;
+        let loans = stored.map(|stored| stored.value).unwrap_or_default();
+        let is_open =
+            |other: &Loan| other.loan_id == loan.loan_id && other.stage != Stage::Returned;
+        if !loans.iter().any(is_open) {
+            // If this fails, the reservation ends with its lease.
             let _ = self
                 .dependencies
-                .set_copy_stage(&new_loan, Stage::Returned)
+                .set_copy_stage(loan, Stage::Returned)
                 .await;
         }
-        store_result
+        Ok(())
     }
 
     /// Lends the copy of a reserved loan, or frees that of a returned one, and stores the result.
@@ -193,23 +231,14 @@ impl Loans {
 
 async fn borrow_book(
     State(service): State<Loans>,
-    Input(BorrowRequest { user_id, book_id }): Input<BorrowRequest>,
+    Input(request): Input<BorrowRequest>,
 ) -> Result<(StatusCode, Json<LoanView>), Problem> {
-    for (field, id) in [("user_id", &user_id), ("book_id", &book_id)] {
+    for (field, id) in [("user_id", &request.user_id), ("book_id", &request.book_id)] {
         if !(1..=ID_BYTES_MAX).contains(&id.len()) {
             return Err(Problem::invalid(field, "expected an ID"));
         }
     }
-    service.dependencies.check_user(&user_id).await?;
-
-    let new_loan = Loan {
-        loan_id: new_id(),
-        user_id,
-        book_id,
-        due_at: Utc::now() + TimeDelta::days(service.loan_days.into()),
-        stage: Stage::Reserved,
-    };
-    let mut loan = service.begin_loan(new_loan).await?;
+    let mut loan = service.begin_loan(&request).await?;
 
     // The loan is stored by now, so an error does not mean that it has failed.
     let has_copy = service.finish_loan(&loan).await.map_err(|_| {
@@ -238,6 +267,16 @@ async fn list_overdue(State(service): State<Loans>) -> Result<Json<Vec<LoanView>
     let start_after = None;
     let all_loans = active_loans(service.loans.list(start_after, LIST_MAX).await?);
     Ok(Json(all_loans.filter(|loan| loan.overdue).collect()))
+}
+
+async fn renew_loan(
+    State(service): State<Loans>,
+    Path((user, book)): Path<(String, String)>,
+) -> Result<Json<LoanView>, Problem> {
+    let loan = service
+        .update_loans(&user, |loans| renew(loans, &book, service.loan_period))
+        .await?;
+    Ok(Json(loan.into()))
 }
 
 async fn return_book(

@@ -1,6 +1,6 @@
 //! What a loan is, and the rules for the loans of one user.
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use example_service::Problem;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,9 @@ pub(crate) struct Loan {
     pub(crate) book_id: String,
     pub(crate) due_at: DateTime<Utc>,
     pub(crate) stage: Stage,
+    /// Loans of release 0.1.5 and earlier lack this field.
+    #[serde(default)]
+    pub(crate) renewed: bool,
 }
 
 /// The progress of a loan.
@@ -50,11 +53,26 @@ pub(crate) fn add_loan(loans: &mut Vec<Loan>, new_loan: &Loan) -> Result<Loan, P
 
 /// Marks the loan of a book as returned.
 pub(crate) fn mark_returned(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem> {
-    let mut lent = loans.iter_mut().filter(|loan| loan.stage == Stage::Lent);
-    let loan = lent.find(|loan| loan.book_id == book_id);
-    let loan = loan.ok_or_else(|| Problem::not_found("such loan"))?;
+    let loan = find_lent(loans, book_id)?;
     loan.stage = Stage::Returned;
     Ok(loan.clone())
+}
+
+/// Extends the loan of a book by `period`, counted from now if it is overdue. A loan is renewed only
+/// once, so a repeated request changes nothing.
+pub(crate) fn renew(loans: &mut [Loan], book_id: &str, period: TimeDelta) -> Result<Loan, Problem> {
+    let loan = find_lent(loans, book_id)?;
+    if !loan.renewed {
+        loan.due_at = loan.due_at.max(Utc::now()) + period;
+        loan.renewed = true;
+    }
+    Ok(loan.clone())
+}
+
+fn find_lent<'a>(loans: &'a mut [Loan], book_id: &str) -> Result<&'a mut Loan, Problem> {
+    let mut lent = loans.iter_mut().filter(|loan| loan.stage == Stage::Lent);
+    let loan = lent.find(|loan| loan.book_id == book_id);
+    loan.ok_or_else(|| Problem::not_found("such loan"))
 }
 
 /// Marks a loan as lent if it holds a copy of the book, and removes it if not. Does nothing if the
@@ -81,6 +99,7 @@ mod tests {
             book_id: book.to_string(),
             due_at: Utc::now(),
             stage: Stage::Reserved,
+            renewed: false,
         }
     }
 
@@ -99,6 +118,17 @@ mod tests {
         confirm_or_remove(&mut loans, &first, HAS_COPY);
         mark_returned(&mut loans, "0").unwrap();
         assert!(add_loan(&mut loans, &loan(LOANS_MAX)).is_ok());
+    }
+
+    #[test]
+    fn an_overdue_loan_is_renewed_from_today() {
+        let (now, period) = (Utc::now(), TimeDelta::days(14));
+        let mut loans = [Loan {
+            due_at: now - TimeDelta::days(30),
+            stage: Stage::Lent,
+            ..loan(0)
+        }];
+        assert!(renew(&mut loans, "0", period).unwrap().due_at >= now + period);
     }
 
     #[test]

@@ -160,7 +160,7 @@ async fn check_overdue_loans(library: &Library, recordings: &[Value]) {
     }
 }
 
-/// Old loans count for the rules, and can be returned.
+/// Old loans count for the rules, and can be renewed and returned.
 async fn check_lending_continues(library: &Library) {
     // In the old data, this user has the maximum of five books, including the only copy of Beowulf.
     let reader = library.find_id("user", "name", "Reader 1").await;
@@ -186,6 +186,12 @@ async fn check_lending_continues(library: &Library) {
         .await
         .to_string();
     assert!(error.contains("return one first"), "{error}");
+
+    let renewal = format!("/loans/{reader}/{lent_book}/renewal");
+    let renewed = library
+        .send_expecting(200, "PUT", &renewal, Value::Null)
+        .await;
+    assert_eq!(renewed["renewed"], true);
 
     // Returning the old loan frees the copy, and lets the reader borrow again.
     let loan = format!("/loans/{reader}/{lent_book}");

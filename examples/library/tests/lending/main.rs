@@ -15,6 +15,7 @@ use kv_process::child::{Program, Running};
 use quorate_harness::{DEADLINE, Execute, eventually, programs};
 use serde_json::{Value, json};
 
+mod changes;
 mod page;
 
 /// The TTL of the lease with which the service for books reserves a copy.
@@ -24,6 +25,7 @@ struct Library {
     url: String,
     http: reqwest::Client,
     store: Client,
+    store_url: String,
     _demo: Running,
     _dir: tempfile::TempDir,
 }
@@ -76,6 +78,7 @@ impl Library {
                 .build()
                 .unwrap(),
             store: Client::new(Config::new([format!("127.0.0.1:{port}")])).unwrap(),
+            store_url: format!("http://127.0.0.1:{port}"),
             _demo: program.start(log).unwrap(),
             _dir: dir,
         };
@@ -96,9 +99,16 @@ impl Library {
 
     /// Sends a request, and returns the status and JSON of the response, or status 0 if none came.
     async fn send(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
+        Library::response_to(self.request(method, path).json(&body)).await
+    }
+
+    fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         let url = format!("{}{path}", self.url);
-        let request = self.http.request(method.parse().unwrap(), url);
-        match request.json(&body).send().await {
+        self.http.request(method.parse().unwrap(), url)
+    }
+
+    async fn response_to(request: reqwest::RequestBuilder) -> (u16, Value) {
+        match request.send().await {
             Ok(response) => (
                 response.status().as_u16(),
                 response.json().await.unwrap_or_default(),
@@ -211,7 +221,8 @@ async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &st
     let loans: Documents<Value> = Documents::new(&library.store, "library/loans/");
     loans.create(&eve, unfinished).await.unwrap();
 
-    let finished = json!([loan("a", &reserved, "lent")]);
+    let mut finished = json!([loan("a", &reserved, "lent")]);
+    finished[0]["renewed"] = json!(false);
     eventually("the loans are finished", || async {
         let stored = loans.get(&eve).await.unwrap().unwrap().value;
         if stored == finished {
@@ -369,7 +380,9 @@ async fn check_lending_rules(library: &Library) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_program_lends_books() {
     let loan_days = 0;
-    check_lending_rules(&Library::open(&["all"], loan_days).await).await;
+    let library = Library::open(&["all"], loan_days).await;
+    check_lending_rules(&library).await;
+    changes::check_login(&library).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
