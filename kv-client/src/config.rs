@@ -76,9 +76,9 @@ impl Tls {
 }
 
 impl Config {
-    /// Default of [`Config::dial_timeout`].
+    /// Default of [`Config::dial_timeout`]: 2 s.
     pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-    /// Default of [`Config::request_timeout`].
+    /// Default of [`Config::request_timeout`]: 5 s.
     pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// A configuration for these endpoints, with the default timeouts and without TLS settings or a

@@ -18,8 +18,9 @@ use crate::{Document, DocumentError, Documents};
 ///
 /// Saving a draft keeps the document's lease, unless the handle has one from
 /// [`Documents::with_lease`]. It also keeps the fields that `T` does not have, such as those that a
-/// newer version of the program has added, at any depth. An item of an array keeps them if it is
-/// unchanged, or if no item of that array was moved or removed.
+/// newer version of the program has added, at any depth. An item of an array keeps them, wherever
+/// it moves, if it is unchanged or if its first field is unchanged and unique in the array. So
+/// declare the ID of an item first.
 pub struct Draft<T> {
     documents: Documents<T>,
     document: Document<T>,

@@ -107,7 +107,8 @@ impl LeaderGuard {
         self.guard.is_current()
     }
 
-    /// The fencing token: larger than that of every earlier leader.
+    /// The fencing token: larger than that of every earlier leader, as in
+    /// [`MutexGuard::revision`].
     pub fn revision(&self) -> i64 {
         self.guard.revision()
     }
@@ -146,7 +147,7 @@ impl LeaderGuard {
         self.guard.unlock().await
     }
 
-    /// The key of the leader.
+    /// The key of the leader. Change it only with [`LeaderGuard::proclaim`].
     pub fn key(&self) -> &Bytes {
         self.guard.key()
     }

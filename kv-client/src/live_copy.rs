@@ -62,7 +62,8 @@ impl<T> Documents<T>
 where
     T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
 {
-    /// Reads all documents, and keeps them up to date in memory.
+    /// Reads all documents, and keeps them up to date in memory. The user needs the permission to
+    /// read their prefix.
     ///
     /// # Errors
     /// Those of [`Client::range`](crate::Client::range), such as a wrong password. Invalid
@@ -124,7 +125,8 @@ impl<T> LiveCopy<T> {
     }
 
     /// Whether the copy is following the store. False from when an outage or a refusal is noticed
-    /// until the documents have been read again.
+    /// until the documents have been read again. Noticing a connection that has gone silent takes
+    /// about ten seconds.
     pub fn is_connected(&self) -> bool {
         self.state.borrow().is_connected && !self.task.is_finished()
     }

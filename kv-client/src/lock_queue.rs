@@ -4,6 +4,9 @@
 //! Each participant writes the key `NAME/LEASE`. The oldest key holds the lock, and every other
 //! participant waits until the key before its own is deleted. Keys are deleted with their lease, so
 //! a dead process does not block the others.
+//!
+//! The queue is read with plain ranges. Early releases of etcd 3.5 crash if a transaction that only
+//! reads is cancelled.
 
 use std::time::Duration;
 
@@ -33,6 +36,12 @@ pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
     /// The entry with the smallest create revision is first in the queue.
     pub(crate) create_revision: i64,
+}
+
+impl QueueEntry {
+    fn is(&self, kv: &KeyValue) -> bool {
+        kv.key == self.key && kv.create_revision == self.create_revision
+    }
 }
 
 /// The common prefix of all keys in a queue.
@@ -104,13 +113,23 @@ pub(crate) async fn read_first(client: &Client, name: &[u8]) -> Result<Option<Ke
 
 /// Waits until an entry no longer exists.
 pub(crate) async fn wait_until_removed(client: &Client, entry: &QueueEntry) -> Result<(), Error> {
-    while let Some(revision) = client
-        .change_if(vec![compare_entry_exists(entry)], Vec::new())
-        .await?
-    {
+    while let Some(revision) = confirm(client, entry).await? {
         wait_until_deleted(client, entry.key.clone(), revision).await?;
     }
     Ok(())
+}
+
+/// The current revision of the store, if the entry still exists.
+pub(crate) async fn confirm(client: &Client, entry: &QueueEntry) -> Result<Option<i64>, Error> {
+    let request = RangeRequest {
+        key: entry.key.clone(),
+        keys_only: true,
+        ..Default::default()
+    };
+    let response = client.range(request).await?;
+
+    let exists = response.kvs.first().is_some_and(|kv| entry.is(kv));
+    Ok(exists.then(|| revision_of(response.header)))
 }
 
 async fn wait_until_first(client: &Client, name: &[u8], entry: &QueueEntry) -> Result<(), Error> {
@@ -122,7 +141,11 @@ async fn wait_until_first(client: &Client, name: &[u8], entry: &QueueEntry) -> R
                 "a lock waits for a key below its name that is not one of its own"
             );
         }
-        wait_until_deleted(client, key, revision).await?;
+        // Boxed, because the future of every caller would otherwise hold two watches.
+        tokio::select! {
+            result = Box::pin(wait_until_deleted(client, key, revision)) => result?,
+            result = Box::pin(wait_until_deleted(client, entry.key.clone(), revision)) => result?,
+        }
     }
     Ok(())
 }
@@ -239,30 +262,23 @@ async fn find_predecessor(
     entry: &QueueEntry,
 ) -> Result<Option<(Bytes, i64)>, Error> {
     let prefix = queue_prefix(name);
-    let newest_older_key = RangeRequest {
+    let entry_and_predecessor = RangeRequest {
         range_end: prefix_end(&prefix),
         key: prefix,
-        max_create_revision: entry.create_revision - 1,
+        max_create_revision: entry.create_revision,
         sort_order: SortOrder::Descend.into(),
         sort_target: SortTarget::Create.into(),
-        limit: 1,
+        limit: 2,
         keys_only: true,
         ..Default::default()
     };
-    let request = TxnRequest {
-        compare: vec![compare_entry_exists(entry)],
-        success: vec![request_op(Request::RequestRange(newest_older_key))],
-        failure: vec![],
-    };
+    let response = client.range(entry_and_predecessor).await?;
 
-    let response = client.txn(request).await?;
-    if !response.succeeded {
+    let mut kvs = response.kvs.into_iter();
+    if !kvs.next().is_some_and(|newest| entry.is(&newest)) {
         return Err(Error::LeaseLost(LeaseLoss::Ended));
     }
-
-    let revision = response.header.as_ref().map_or(0, |header| header.revision);
-    let predecessor = first_range_response(&response.responses).and_then(|range| range.kvs.first());
-    Ok(predecessor.map(|kv| (kv.key.clone(), revision)))
+    Ok(kvs.next().map(|kv| (kv.key, revision_of(response.header))))
 }
 
 /// Waits until a key that existed at a revision is deleted, or may have been.

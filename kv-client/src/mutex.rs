@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::keys::to_bytes;
 use crate::lock_queue::{self, QueueEntry};
-use crate::session::{Session, finish_releases};
+use crate::session::{Session, finish_releases, revoke_until_answered};
 use crate::task::AbortOnDrop;
 use crate::{Client, Code, Error, LeaseLoss};
 
@@ -20,12 +20,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A lock that one task holds at a time, among all processes and within each. Created by
 /// [`Client::mutex`].
 ///
-/// Tasks get the lock in the order in which they asked for it. They share this queue with
-/// `etcdctl lock`, etcd's Lock service and the mutexes of etcd's Go client. As with tokio's mutex,
-/// a task that locks twice waits for itself.
+/// Tasks get the lock in the order in which their requests reach the store. They share this queue
+/// with `etcdctl lock`, etcd's Lock service and the mutexes of etcd's Go client. As with tokio's
+/// mutex, a task that locks twice waits for itself.
 ///
 /// The queue consists of all keys that begin with the lock's name and a slash. Store nothing else
-/// there: a key `jobs/1`, or a lock of that name, blocks the lock `jobs`.
+/// there: a key `jobs/1`, or a lock of that name, blocks the lock `jobs`. A user needs the
+/// permission to read and write that prefix. Each use of the lock adds two revisions to the
+/// history, which counts towards a quota until it is compacted.
 #[derive(Clone, Debug)]
 pub struct Mutex {
     client: Client,
@@ -52,7 +54,7 @@ pub struct MutexGuard {
     session: Session,
     entry: QueueEntry,
     is_deleted: watch::Receiver<bool>,
-    _deletion_task: AbortOnDrop,
+    deletion_task: AbortOnDrop,
 }
 
 impl Client {
@@ -61,7 +63,8 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
     /// let guard = client.mutex("locks/report").lock().await?;
-    /// client.transaction().when(guard.is_current()).put("report", "done").commit().await?;
+    /// let fenced = client.transaction().when(guard.is_current());
+    /// fenced.put("report", "done").commit().await?;
     /// # Ok(()) }
     /// ```
     pub fn mutex(&self, name: impl AsRef<[u8]>) -> Mutex {
@@ -105,7 +108,7 @@ impl Mutex {
     pub(crate) async fn lock_with_value(&self, value: Bytes) -> Result<MutexGuard, Error> {
         let session = self.start_session().await?;
         let entry = lock_queue::acquire(&self.client, session.lease(), &self.name, value).await?;
-        MutexGuard::new(&self.client, session, entry)
+        MutexGuard::new(session, entry)
     }
 
     pub(crate) async fn try_lock_with_value(
@@ -118,7 +121,7 @@ impl Mutex {
         let entry =
             lock_queue::try_acquire(&self.client, session.lease(), &self.name, value).await?;
         entry
-            .map(|entry| MutexGuard::new(&self.client, session, entry))
+            .map(|entry| MutexGuard::new(session, entry))
             .transpose()
     }
 
@@ -143,19 +146,20 @@ impl Mutex {
 }
 
 impl MutexGuard {
-    fn new(client: &Client, session: Session, entry: QueueEntry) -> Result<MutexGuard, Error> {
+    fn new(session: Session, entry: QueueEntry) -> Result<MutexGuard, Error> {
         // The process may have been paused since the server confirmed the lock.
         if let Some(loss) = session.lease().loss() {
             return Err(Error::LeaseLost(loss));
         }
 
         let (sender, is_deleted) = watch::channel(false);
-        let report_deletion = report_deletion(client.clone(), entry.clone(), sender);
+        let (client, lease_id) = (session.client().clone(), session.lease().id());
+        let report_deletion = report_deletion(client, entry.clone(), lease_id, sender);
         Ok(MutexGuard {
             session,
             entry,
             is_deleted,
-            _deletion_task: AbortOnDrop::spawn(report_deletion),
+            deletion_task: AbortOnDrop::spawn(report_deletion),
         })
     }
 
@@ -166,7 +170,8 @@ impl MutexGuard {
         lock_queue::compare_entry_exists(&self.entry)
     }
 
-    /// The fencing token: larger than that of every earlier holder.
+    /// The fencing token: larger than that of every earlier holder. After a restore from a backup,
+    /// that holds only if the restore has skipped revisions, as with `--skip-revisions`.
     pub fn revision(&self) -> i64 {
         self.entry.create_revision
     }
@@ -193,13 +198,20 @@ impl MutexGuard {
     /// otherwise those of [`Client::lease_revoke`]. After any error, the release continues in the
     /// background.
     pub async fn unlock(self) -> Result<(), Error> {
-        match self.loss() {
-            Some(loss) => Err(Error::LeaseLost(loss)),
-            None => self.session.end().await,
+        if let Some(loss) = self.loss() {
+            return Err(Error::LeaseLost(loss));
+        }
+
+        // The task may not have seen a deletion yet, and would take this release for one.
+        drop(self.deletion_task);
+        match lock_queue::confirm(self.session.client(), &self.entry).await? {
+            Some(_) => self.session.end().await,
+            None => Err(Error::LeaseLost(LeaseLoss::Ended)),
         }
     }
 
-    /// The key that represents the lock while it is held.
+    /// The key that represents the lock while it is held. Do not write it: without its lease, it
+    /// would block the lock until someone deletes it.
     pub fn key(&self) -> &Bytes {
         &self.entry.key
     }
@@ -216,10 +228,18 @@ impl MutexGuard {
 }
 
 /// Deleting the key passes the lock on, although its lease lives.
-async fn report_deletion(client: Client, entry: QueueEntry, is_deleted: watch::Sender<bool>) {
+async fn report_deletion(
+    client: Client,
+    entry: QueueEntry,
+    lease_id: i64,
+    is_deleted: watch::Sender<bool>,
+) {
     while let Err(error) = lock_queue::wait_until_removed(&client, &entry).await {
         tracing::debug!(%error, "cannot watch the key of a lock; retrying");
         tokio::time::sleep(RETRY_DELAY).await;
     }
     is_deleted.send_replace(true);
+
+    // While the lease lives, an undo could restore the key, which would block the lock.
+    revoke_until_answered(&client, lease_id).await;
 }

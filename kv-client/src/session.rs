@@ -33,12 +33,20 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// If this future is dropped, at most a lease without keys remains, until it expires.
+    /// Grants the lease in a task of its own. If the caller is gone when the response arrives, the
+    /// task drops the session, which revokes the lease.
     pub(crate) async fn start(
         client: &Client,
         lock_name: &Bytes,
         ttl_s: i64,
     ) -> Result<Session, Error> {
+        let grant = tokio::spawn(Session::grant(client.clone(), lock_name.clone(), ttl_s));
+        grant.await.map_err(|error| Error::Timeout {
+            message: format!("the lease of a lock was not granted: {error}"),
+        })?
+    }
+
+    async fn grant(client: Client, lock_name: Bytes, ttl_s: i64) -> Result<Session, Error> {
         let mut attempts = 1;
         let lease = loop {
             match client.lease(ttl_s).await {
@@ -50,13 +58,17 @@ impl Session {
         };
 
         Ok(Session {
-            client: client.clone(),
+            client,
             lease,
-            lock_name: lock_name.clone(),
+            lock_name,
             ttl_s,
             runtime: Handle::current(),
             has_ended: false,
         })
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     pub(crate) fn lease(&self) -> &Lease {
@@ -124,7 +136,7 @@ pub(crate) async fn finish_releases(client: &Client, lock_name: &[u8]) -> Result
     Ok(())
 }
 
-async fn revoke_until_answered(client: &Client, id: i64) {
+pub(crate) async fn revoke_until_answered(client: &Client, id: i64) {
     while let Err(error) = revoke(client, id).await {
         tracing::debug!(lease = id, %error, "cannot release a lock");
         if error.is_refusal() {

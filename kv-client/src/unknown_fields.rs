@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 
@@ -174,34 +174,41 @@ impl Merger<'_> {
     }
 }
 
-/// For each changed item, the index of the known item that it stems from. An unchanged item is
-/// found wherever it has moved. A modified one is found only if no item has moved.
+/// For each changed item, the index of the known item that it stems from: an equal one, or else the
+/// only one with the same first field. Positions do not show whether an item was replaced or moved.
 fn find_origins(known: &[&RawValue], changed: &[&RawValue]) -> Vec<Option<usize>> {
-    let is_in_place =
-        |index: usize| changed.get(index).map(|item| item.get()) == Some(known[index].get());
-    let mut unplaced: HashMap<&str, VecDeque<usize>> = HashMap::new();
-    for index in (0..known.len()).filter(|index| !is_in_place(*index)) {
-        let indexes = unplaced.entry(known[index].get()).or_default();
-        indexes.push_back(index);
-    }
-
-    let mut has_moved = changed.len() < known.len();
-    let mut origins = Vec::new();
-    for (index, item) in changed.iter().enumerate() {
-        if index < known.len() && is_in_place(index) {
-            origins.push(Some(index));
-        } else {
-            let origin = unplaced.get_mut(item.get()).and_then(VecDeque::pop_front);
-            has_moved |= origin.is_some();
-            origins.push(origin);
+    let mut by_text: HashMap<&str, VecDeque<usize>> = HashMap::new();
+    let mut by_first_field: HashMap<(String, &str), Vec<usize>> = HashMap::new();
+    for (index, item) in known.iter().enumerate() {
+        by_text.entry(item.get()).or_default().push_back(index);
+        if let Some(field) = first_field(item) {
+            by_first_field.entry(field).or_default().push(index);
         }
     }
 
-    if has_moved {
-        return origins;
+    let find_equal = |item: &&RawValue| by_text.get_mut(item.get())?.pop_front();
+    let mut origins: Vec<Option<usize>> = changed.iter().map(find_equal).collect();
+
+    let mut taken: BTreeSet<usize> = origins.iter().flatten().copied().collect();
+    for (origin, item) in origins.iter_mut().zip(changed) {
+        if origin.is_none()
+            && let Some(&[index]) = first_field(item)
+                .and_then(|field| by_first_field.get(&field))
+                .map(Vec::as_slice)
+            && taken.insert(index)
+        {
+            *origin = Some(index);
+        }
     }
-    let in_place = (0..changed.len()).map(|index| (index < known.len()).then_some(index));
-    in_place.collect()
+    origins
+}
+
+/// The name and the value of the field that a type has written first.
+fn first_field(item: &RawValue) -> Option<(String, &str)> {
+    let mut fields = serde_json::Deserializer::from_str(item.get().strip_prefix('{')?);
+    let name = String::deserialize(&mut fields).ok()?;
+    let value = as_object(item)?.get(&name)?.get();
+    Some((name, value))
 }
 
 /// For each known item, the index of the stored one. They differ only for a set, which writes its

@@ -1,7 +1,7 @@
 //! Distributed tracing: follows a request through all programs that it passes.
 //!
 //! Programs pass the [`Context`] of a request on in the header `traceparent`. Each of them can
-//! record a [`Span`], the time that it spent on the request, and export it to a collector such as
+//! record a `Span`, the time that it spent on the request, and export it to a collector such as
 //! Jaeger. Without a collector, contexts are still passed on.
 //!
 //! ```

@@ -89,7 +89,7 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
         }
 
         let revision = kv.mod_revision;
-        let problem = match serde_json::from_slice(&kv.value) {
+        let problem = match parse(kv) {
             Ok(value) => {
                 let document = Document {
                     name: name.clone(),
@@ -138,6 +138,14 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
             self.problems.remove(&number);
         }
     }
+}
+
+fn parse<T: DeserializeOwned>(kv: &KeyValue) -> serde_json::Result<T> {
+    // Different keys would get the same name.
+    if std::str::from_utf8(&kv.key).is_err() {
+        return Err(serde::de::Error::custom("the key is not UTF-8"));
+    }
+    serde_json::from_slice(&kv.value)
 }
 
 impl<T> Default for State<T> {

@@ -25,6 +25,12 @@ struct Order {
 #[derive(Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Line {
     id: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amount: Option<u32>,
+}
+
+fn new_line(id: u32) -> Line {
+    Line { id, amount: None }
 }
 
 fn edit_text(stored: &str, change: impl FnOnce(&mut Order)) -> String {
@@ -40,7 +46,7 @@ fn edit(stored: &Value, change: impl FnOnce(&mut Order)) -> Value {
 #[test]
 fn unknown_fields_are_kept_at_every_depth() {
     let stored = json!({"total": 1, "a\"b": [null], "first": {"id": 1, "size": "L"}});
-    let edited = edit(&stored, |order| order.first = Some(Line { id: 2 }));
+    let edited = edit(&stored, |order| order.first = Some(new_line(2)));
     assert_eq!(
         edited,
         json!({"total": 1, "a\"b": [null], "first": {"id": 2, "size": "L"}})
@@ -85,18 +91,25 @@ fn the_fields_of_an_item_stay_with_that_item() {
 
     let removed = lines(|lines| lines.retain(|line| line.id != 1));
     assert_eq!(removed["lines"], json!([line(2, 2), line(3, 3)]));
-    let inserted = lines(|lines| lines.insert(1, Line { id: 9 }));
+    let inserted = lines(|lines| lines.insert(1, new_line(9)));
     assert_eq!(
         inserted["lines"],
         json!([line(1, 1), {"id": 9}, line(2, 2), line(3, 3)])
     );
-    let modified = lines(|lines| {
-        lines[1].id = 7;
-        lines.push(Line { id: 9 });
+    let replaced = lines(|lines| lines[2] = new_line(9));
+    assert_eq!(
+        replaced["lines"],
+        json!([line(1, 1), line(2, 2), {"id": 9}])
+    );
+
+    let swapped = lines(|lines| {
+        lines.truncate(2);
+        lines.swap(0, 1);
+        lines.iter_mut().for_each(|line| line.amount = Some(5));
     });
     assert_eq!(
-        modified["lines"],
-        json!([line(1, 1), line(7, 2), line(3, 3), {"id": 9}])
+        swapped["lines"],
+        json!([{"id": 2, "amount": 5, "x": 2}, {"id": 1, "amount": 5, "x": 1}])
     );
 }
 

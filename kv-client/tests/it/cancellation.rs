@@ -6,6 +6,8 @@ use std::task::Poll;
 
 use quorate_client::{Client, Mutex};
 
+use quorate_harness::eventually;
+
 use super::{LONG_TTL_S, on_both_stores, soon, wait_for_queue_length};
 
 const NAME: &str = "lock";
@@ -42,11 +44,17 @@ async fn at_every_step(client: &Client, steps_min: usize, attempt: impl AsyncFn(
         let guard = guard.unwrap_or_else(|| panic!("still held after {steps} steps"));
         guard.unlock().await.unwrap();
 
-        if has_completed && steps >= steps_min {
-            return;
+        if has_completed {
+            assert!(steps >= steps_min, "only {steps} steps were tested");
+            break;
         }
-        assert!(!has_completed, "only {steps} steps were tested");
     }
+
+    eventually("the end of all leases", async || {
+        let leases = client.lease_leases().await.unwrap().leases;
+        leases.is_empty().then_some(()).ok_or(format!("{leases:?}"))
+    })
+    .await;
 }
 
 fn mutex(client: &Client) -> Mutex {

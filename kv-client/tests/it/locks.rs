@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::join_all;
 use quorate_client::proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
 use quorate_client::{Code, Error, LeaseLoss};
+use quorate_harness::eventually;
 
 use super::{
     LONG_TTL_S, on_both_stores, patient_client, soon, test_cluster, wait_for_queue_length,
@@ -72,6 +73,14 @@ async fn a_guard_reports_its_loss_and_is_fenced() {
 
             assert_eq!(soon(guard.lost()).await, LeaseLoss::Ended);
             assert!(guard.is_lost());
+            // An undo restores a key only while its lease exists.
+            eventually("the end of the lease", async || {
+                let lease = client.lease_time_to_live(guard.lease_id(), false).await;
+                let ttl_s = lease.unwrap().ttl;
+                (ttl_s == -1).then_some(()).ok_or(format!("{ttl_s} s left"))
+            })
+            .await;
+
             let write = client.transaction().when(guard.is_current()).put("k", "v");
             let fenced = write.commit().await;
             assert!(
@@ -79,6 +88,27 @@ async fn a_guard_reports_its_loss_and_is_fenced() {
             );
             assert!(matches!(guard.unlock().await, Err(Error::LeaseLost(_))));
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn deleting_the_queue_fails_both_the_waiter_and_the_release() {
+    on_both_stores(async |client| {
+        let mutex = client.mutex("lock").with_ttl(LONG_TTL_S);
+        let guard = mutex.lock().await.unwrap();
+
+        let delete_waiter = async {
+            wait_for_queue_length(&client, "lock", 2).await;
+            let queue = client.keys().list("lock/").await.unwrap();
+            let waiter = queue.iter().find(|entry| entry.key != guard.key()).unwrap();
+            client.keys().delete(&waiter.key).await.unwrap();
+        };
+        let (waited, ()) = soon(async { tokio::join!(mutex.lock(), delete_waiter) }).await;
+        assert!(matches!(waited, Err(Error::LeaseLost(_))), "{waited:?}");
+
+        client.keys().delete(guard.key()).await.unwrap();
+        assert!(matches!(guard.unlock().await, Err(Error::LeaseLost(_))));
     })
     .await;
 }
