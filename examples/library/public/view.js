@@ -17,7 +17,7 @@ export const formatCount = (count, one, many = `${one}s`) => `${count.toLocaleSt
  * sentence around it.
  */
 export const bidiIsolate = (text) => `\u2068${text}\u2069`;
-export const titleOf = (loan) => names.books.get(loan.book_id) ?? "A book";
+export const titleOf = (loan) => names.books.get(loan.book_id)?.text ?? "A book";
 
 /** Sets a text only if it differs, because screen readers read it again whenever it is set. */
 function setText(element, text) {
@@ -68,7 +68,7 @@ const hue = (text) => [...text].reduce((sum, char) => (sum * 31 + char.codePoint
 
 /** `loan` is the current user's loan of this book, if there is one. */
 function drawBook(row, book, loan) {
-  const [cover, statusLabel, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
+  const [cover, statusLabel, button] = [".cover", ".state", ".lend"].map((part) => row.querySelector(part));
   cover.style.setProperty("--hue", hue(book.title));
   // The cover shows the first letter or digit of the title, after any leading article.
   cover.dataset.initial = book.title.replace(/^(the|an?) /i, "").match(/[\p{L}\p{N}]/u)?.[0] ?? "";
@@ -81,10 +81,11 @@ function drawBook(row, book, loan) {
   statusLabel.className = `state ${loan?.overdue ? "bad" : loan ? "good" : ""}`;
 
   setText(button, loan ? "Return" : "Borrow");
-  button.className = loan ? "quiet" : "";
+  button.classList.toggle("quiet", Boolean(loan));
   button.ariaLabel = `${button.textContent} ${book.title}`;
   // Unlike a disabled button, this one keeps the focus when somebody else takes the last copy.
   button.ariaDisabled = String(!loan && !book.available);
+  row.querySelector(".edit").ariaLabel = `Edit ${book.title}`;
 }
 
 function drawBooks({ books, searchText, shownCount, loans }) {
@@ -108,13 +109,16 @@ function drawBooks({ books, searchText, shownCount, loans }) {
 /** Draws a list of loans, with `note` as a line of text below it. */
 function drawLoans(section, loans, note, { belongToSelectedUser }) {
   syncRows(section.querySelector("ul"), loans, (loan) => loan.loan_id, "#loan", (row, loan) => {
-    const [statusLabel, button] = [".state", "button"].map((part) => row.querySelector(part));
+    const [statusLabel, renewButton, returnButton] = [".state", ".renew", ".return"].map((part) => row.querySelector(part));
     setText(row.querySelector(".title bdi"), titleOf(loan));
-    setText(row.querySelector(".name"), belongToSelectedUser ? "" : (names.users.get(loan.user_id) ?? "A user"));
+    setText(row.querySelector(".name"), belongToSelectedUser ? "" : (names.users.get(loan.user_id)?.text ?? "A user"));
     setText(statusLabel, describeDueDate(loan));
     statusLabel.className = `state ${loan.overdue ? "bad" : ""}`;
-    button.hidden = !belongToSelectedUser;
-    button.ariaLabel = `Return ${titleOf(loan)}`;
+    row.querySelector(".actions").hidden = !belongToSelectedUser;
+    setText(renewButton, loan.renewed ? "Renewed" : "Renew");
+    renewButton.ariaLabel = `${renewButton.textContent} ${titleOf(loan)}`;
+    renewButton.ariaDisabled = String(Boolean(loan.renewed));
+    returnButton.ariaLabel = `Return ${titleOf(loan)}`;
   });
   setText(section.lastElementChild, note);
 }
@@ -125,18 +129,26 @@ function loansNote({ users, user, loans }) {
   return loans.length ? "" : "You have no books at the moment.";
 }
 
-function drawUsers({ user }) {
+function drawUsers({ users, user }) {
   const select = find("#user");
-  // Users are never removed. Replacing the options would close the list while somebody is choosing.
-  if (select.length !== names.users.size) {
-    const sorted = [...names.users].sort(([, a], [, b]) => a.localeCompare(b));
-    select.replaceChildren(...sorted.map(([id, name]) => new Option(name, id)));
-  }
+  const options = (users ?? []).map(({ name, user_id }) => [name, user_id]).sort(([a], [b]) => a.localeCompare(b));
+  // Replacing the options closes the list while somebody is choosing, so only a change does it.
+  const shownOptions = [...select.options].map((option) => [option.textContent, option.value]);
+  if (JSON.stringify(options) !== JSON.stringify(shownOptions)) select.replaceChildren(...options.map(([name, id]) => new Option(name, id)));
   if (select.value !== user) select.value = user;
   select.hidden = find("#user-label").hidden = !select.length;
+  find("#change-user").hidden = !select.value;
+}
+
+/** Hides the buttons that a visitor cannot use. The services check the login in any case. */
+function drawLogin({ login }) {
+  document.body.classList.toggle("visitor", login?.may_change === false);
+  find("#account").hidden = !login?.required;
+  setText(find("#account button"), login?.may_change ? "Log out" : "Log in");
 }
 
 export function draw(state) {
+  drawLogin(state);
   drawUsers(state);
   drawBooks(state);
   drawLoans(find("#own"), state.loans ?? [], loansNote(state), { belongToSelectedUser: true });

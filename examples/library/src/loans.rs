@@ -172,7 +172,7 @@ impl Loans {
         }
     }
 
-    /// Frees the copy of a loan that can no longer be stored, unless an equal request has stored it.
+    /// Frees the copy of a loan that can no longer be stored, unless another request stored it.
     async fn release_unless_stored(&self, loan: &Loan) -> Result<(), Problem> {
         let stored = self.loans.get(&loan.user_id).await?;
         let loans = stored.map(|stored| stored.value).unwrap_or_default();

@@ -9,9 +9,9 @@
 //!
 //! No module writes the documents of another one. Loans reach users and books through
 //! [`dependencies`], which makes function calls if everything is one program, and HTTP requests
-//! otherwise. Users and loans also have conditions on each other's documents, so that a user is never
-//! removed while a loan begins. The rules of lending are in [`rules`], and [`access`] decides who may
-//! send a request.
+//! otherwise. Users and loans also have conditions on each other's documents, so that a user is
+//! never removed while a loan begins. The rules of lending are in [`rules`], and [`access`] decides
+//! who may send a request.
 
 mod access;
 mod books;

@@ -58,8 +58,8 @@ pub(crate) fn mark_returned(loans: &mut [Loan], book_id: &str) -> Result<Loan, P
     Ok(loan.clone())
 }
 
-/// Extends the loan of a book by `period`, counted from now if it is overdue. A loan is renewed only
-/// once, so a repeated request changes nothing.
+/// Extends the loan of a book by `period`, counted from now if it is overdue. A loan is renewed
+/// only once, so a repeated request changes nothing.
 pub(crate) fn renew(loans: &mut [Loan], book_id: &str, period: TimeDelta) -> Result<Loan, Problem> {
     let loan = find_lent(loans, book_id)?;
     if !loan.renewed {

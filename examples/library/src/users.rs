@@ -90,8 +90,8 @@ impl Users {
 
     /// Removes a user who has no book. It is safe to repeat.
     ///
-    /// This transaction needs the user's loans to be unchanged, and the one that stores a loan needs
-    /// its user to exist. So if both are sent at the same time, only one succeeds.
+    /// This transaction needs the user's loans to be unchanged, and the one that stores a loan
+    /// needs its user to exist. So if both are sent at the same time, only one succeeds.
     async fn remove(&self, id: &str) -> Result<(), Problem> {
         loop {
             let stored = self.loans.get(id).await?;

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::Library;
 
-/// How often each race is run.
-const ROUNDS: usize = 10;
+/// How many reads a removal waits for in each round of a race with a loan.
+const HEAD_STARTS: [usize; 8] = [0, 2, 4, 7, 10, 14, 20, 30];
 
 impl Library {
     async fn status(&self, method: &str, path: &str) -> u16 {
@@ -183,7 +183,7 @@ async fn check_lent_copies_stay(library: &Library) {
 /// Of a loan and a removal, exactly one succeeds. A loan has more steps, so the removal waits for
 /// more and more reads, in order to meet each of them.
 async fn check_removals_race_with_loans(library: &Library) {
-    for read_count in 0..ROUNDS {
+    for read_count in HEAD_STARTS {
         for kind in ["users", "books"] {
             let (user, book) = (library.add_user().await, library.add_book("Erewhon").await);
             let path = format!("/{kind}/{}", if kind == "users" { &user } else { &book });

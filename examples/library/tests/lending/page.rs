@@ -200,6 +200,103 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
     browser.wait_for_element("//*[@id='problems'][.='']").await;
 }
 
+/// Replaces the text of a field in the dialog with this ID, and submits its form.
+async fn retype(browser: &Browser, dialog: &str, field: &str, text: &str) {
+    let path = format!("//*[@id='{dialog}']//*[@name='{field}']");
+    browser.act(&path, "clear", json!({})).await;
+    type_into(browser, &path, &format!("{text}{ENTER}")).await;
+}
+
+async fn press_in(browser: &Browser, id: &str, label: &str) {
+    let path = format!("//*[@id='{id}']//button[.='{label}'][not(ancestor::*[@aria-busy])]");
+    click(browser, &path).await;
+}
+
+async fn check_login(library: &Library, browser: &Browser) {
+    let password = library.switch_login("on");
+    browser.go(&library.url).await;
+    press_in(browser, "account", "Log in").await;
+    retype(browser, "login", "password", "wröng").await;
+    wait_for_text(browser, "login-problem", "not the password").await;
+    retype(browser, "login", "password", &password).await;
+    wait_for_text(browser, "account", "Log out").await;
+}
+
+/// A form that is sent again after a lost response adds nothing, and shows no warning.
+async fn check_repeated_form(browser: &Browser) {
+    browser.press("Add a book").await;
+    browser.run(LOSE_RESPONSE_SCRIPT).await;
+    let book = [("title", "Emma"), ("author", "Jane Austin")];
+    browser.fill("New book", &book).await;
+    wait_for_text(browser, "new-book-problem", "may or may not have worked").await;
+    press_in(browser, "new-book", "Add the book").await;
+    wait_for_text(browser, "message", "has been added").await;
+    wait_for_text(browser, "count", "1 book").await;
+}
+
+async fn check_corrections(browser: &Browser) {
+    press_book_button(browser, "Edit Emma").await;
+    retype(browser, "edit-book", "author", "Jane\u{200B} Austen").await;
+    wait_for_text(browser, "edit-book-problem", "invisible character").await;
+    retype(browser, "edit-book", "author", "Jane Austen").await;
+    wait_for_text(browser, "catalogue", "Jane Austen").await;
+
+    browser.press("Edit user").await;
+    retype(browser, "edit-user", "name", "Ada Lovelace").await;
+    wait_for_text(browser, "user", "Ada Lovelace").await;
+}
+
+async fn check_renewal_and_removals(browser: &Browser) {
+    press_book_button(browser, "Borrow Emma").await;
+    press_in(browser, OWN_LOANS_ID, "Renew").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Due in 28 days").await;
+
+    browser.press("Edit user").await;
+    press_in(browser, "edit-user", "Remove …").await;
+    press_in(browser, "remove", "Remove").await;
+    wait_for_text(browser, "remove-problem", "still has books").await;
+    press_in(browser, "remove", "Cancel").await;
+    press_in(browser, OWN_LOANS_ID, "Return").await;
+    wait_for_text(browser, OWN_LOANS_ID, "You have no books").await;
+
+    press_book_button(browser, "Edit Emma").await;
+    press_in(browser, "edit-book", "Remove …").await;
+    // The second click of a double click must not confirm the removal.
+    let second_click = "const form = document.querySelector('#remove form');
+        const click = new MouseEvent('click', { detail: 2, bubbles: true, cancelable: true });
+        form.querySelector('.danger').dispatchEvent(click);
+        return form.ariaBusy";
+    assert_eq!(browser.run(second_click).await, Value::Null);
+    press_in(browser, "remove", "Remove").await;
+    wait_for_text(browser, "no-books", "There are no books yet").await;
+
+    browser.press("Edit user").await;
+    press_in(browser, "edit-user", "Remove …").await;
+    press_in(browser, "remove", "Remove").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Add a user to borrow books").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn librarians_can_correct_and_remove() {
+    if !quorate_browser::is_installed() {
+        return;
+    }
+
+    let loan_days = 14;
+    let library = Library::open(&["all"], loan_days).await;
+    library.add("/users", json!({"name": "Ada"})).await;
+    let (width, has_scripts) = (1200, true);
+    let browser = Browser::open(width, has_scripts).await;
+
+    check_login(&library, &browser).await;
+    check_repeated_form(&browser).await;
+    check_corrections(&browser).await;
+    check_renewal_and_removals(&browser).await;
+
+    press_in(&browser, "account", "Log out").await;
+    wait_for_text(&browser, "message", "You are logged out").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_can_borrow_books() {
     if !quorate_browser::is_installed() {
