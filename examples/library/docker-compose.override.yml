@@ -3,6 +3,7 @@
 services:
   node: {pull_policy: never}
   balancer: {pull_policy: never}
+  setup: {pull_policy: never}
   users: {pull_policy: never}
   books: {pull_policy: never}
   loans: {pull_policy: never}

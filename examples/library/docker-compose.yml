@@ -1,4 +1,9 @@
 # The library in containers. `docker compose up` builds the image if there is none; http://127.0.0.1:8080 is the balancer.
+#
+#   docker compose run --rm setup library login on     changes need a login; prints the password of the librarians
+#
+# Each service has a volume that contains only its own password for the store. Volumes belong to one machine: for several, create a
+# Swarm secret from each password, and use it instead of the volume.
 
 x-common: &common
   image: ${LIBRARY_IMAGE:-quorate-examples}
@@ -16,6 +21,9 @@ x-service: &service
     STORE: http://balancer:2379
     BALANCER: http://balancer:8080
     LISTEN: 0.0.0.0:3000
+    SECRETS: /run/secrets
+    AFTER_SETUP: "true"
+  depends_on: [setup]
 
 services:
   # Pulls or builds the image for all services, because concurrent builds of one image collide.
@@ -50,6 +58,7 @@ services:
       replicas: 3
       endpoint_mode: dnsrr
 
+  # Starts again until the file with its password has been written.
   balancer:
     <<: *common
     command:
@@ -59,18 +68,48 @@ services:
       - --web-routes
       - --web-files=/=/usr/local/share/library
       - --access-log=-
+      - --user=balancer
+      - --password-file=/run/secrets/balancer
+    volumes: ["balancer:/run/secrets:ro"]
     ports:
       - "${LIBRARY_BIND:-127.0.0.1}:${LIBRARY_PORT:-8080}:8080"
+    depends_on: [setup]
+
+  # Runs once: creates the users of the services, and keeps any data that the store already has.
+  setup:
+    <<: *common
+    command: [library, setup]
+    restart: on-failure
+    environment:
+      STORE: http://node:2379
+      SECRETS: /secrets
+    volumes:
+      - setup:/secrets
+      - balancer:/secrets/balancer
+      - users:/secrets/users
+      - books:/secrets/books
+      - loans:/secrets/loans
+    deploy:
+      restart_policy:
+        condition: on-failure
 
   users:
     <<: *service
     command: [library, users]
+    volumes: ["users:/run/secrets:ro"]
   books:
     <<: *service
     command: [library, books]
+    volumes: ["books:/run/secrets:ro"]
   loans:
     <<: *service
     command: [library, loans]
+    volumes: ["loans:/run/secrets:ro"]
 
 volumes:
   data:
+  setup:
+  balancer:
+  users:
+  books:
+  loans:

@@ -867,16 +867,9 @@ async fn the_shop_sells_in_containers() {
     let order = json!({"user_id": login["user_id"], "products": [hat]});
     let order = request_until_status(&shop, 201, "/orders", token, Some(&order)).await;
 
-    let path = format!("/orders/{}", order["order_id"].as_str().unwrap());
-    eventually("the order is shipped", || async {
-        let order = request_until_status(&shop, 200, &path, token, None).await;
-        if order["status"] == "shipped" {
-            Ok(())
-        } else {
-            Err(order.to_string())
-        }
-    })
-    .await;
+    // Shipping is refused until the order is paid.
+    let shipment = json!({"user_id": order["user_id"], "order_id": order["order_id"]});
+    request_until_status(&shop, 204, "/staff/orders/ship", token, Some(&shipment)).await;
 
     shop.scale("node", 4);
     shop.scale("storefront", 5);
@@ -942,6 +935,19 @@ async fn the_library_lends_in_containers() {
     let book = request_until_status(&library, 201, "/books", NO_TOKEN, Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
     request_until_status(&library, 201, "/loans", NO_TOKEN, Some(&loan)).await;
+
+    // Each service can read only its own password, and all of them can check the login.
+    for service in ["balancer", "users", "books", "loans"] {
+        let container = &library.containers(service)[0];
+        let find = "find /run/secrets /secrets -type f";
+        let passwords = docker(&["exec", container, "sh", "-c", find]);
+        assert_eq!(passwords, format!("/run/secrets/{service}"));
+    }
+    let password = library.compose(&["run", "--rm", "setup", "library", "login", "on"]);
+    for path in ["/users", "/books", "/loans"] {
+        request_until_status(&library, 401, path, NO_TOKEN, Some(&loan)).await;
+    }
+    request_until_status(&library, 201, "/loans", &password, Some(&loan)).await;
 
     library.scale("node", 4);
     library.scale("loans", 2);
