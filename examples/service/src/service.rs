@@ -100,6 +100,9 @@ pub struct Service {
     pub stop: CancellationToken,
     /// How long the balancer waits for a response.
     pub response_timeout: Duration,
+    /// What the balancer speaks to the service, such as `http2` for gRPC. The default is HTTP/1.1.
+    #[doc(hidden)]
+    pub protocol: Option<&'static str>,
     listen: SocketAddr,
     /// One task for each in-memory copy made by [`Service::mirror`], which ends when the copy has
     /// been loaded.
@@ -135,6 +138,7 @@ impl Service {
             store,
             stop: CancellationToken::new(),
             response_timeout: RESPONSE_TIMEOUT,
+            protocol: None,
             listen: args.listen,
             initial_loads: TaskTracker::new(),
         };
@@ -234,9 +238,12 @@ impl Service {
             timeout: Some(format!("{}s", self.response_timeout.as_secs())),
         };
         tracing::info!(service = self.name, address = instance.address, "serving");
-        let announcement = Announcement::new(self.name, instance)
+        let mut announcement = Announcement::new(self.name, instance)
             .name(self.instance_name())
             .health("/readyz");
+        if let Some(protocol) = self.protocol {
+            announcement = announcement.protocol(protocol);
+        }
 
         let router = router
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
