@@ -37,6 +37,7 @@ x-service: &service
     LISTEN: 0.0.0.0:3000
     SECRETS: /run/secrets
     AFTER_SETUP: "true"
+    AUTO_SHIP: ${AUTO_SHIP:-false}
     LOG_FORMAT: ${LOG_FORMAT:-text}
   depends_on: [setup]
 
@@ -88,7 +89,7 @@ services:
       - "${SHOP_BIND:-127.0.0.1}:${SHOP_PORT:-8080}:8080"
     depends_on: [setup]
 
-  # Runs once: creates the users of the services, and fills the shelves.
+  # Creates the users of the services, and fills the shelves. After an update, it grants new permissions and paths.
   setup:
     <<: *common
     command: [shop, setup, --store=http://node:2379, --secrets=/secrets]

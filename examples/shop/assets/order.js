@@ -3,6 +3,8 @@
 "use strict";
 
 const REFRESH_MS = 1000;
+// A paid order may wait for staff for hours, so the pauses grow.
+const REFRESH_MS_MAX = 20_000;
 const TIMEOUT_MS = 10_000;
 const STATUS_SELECTOR = ".steps";
 
@@ -35,7 +37,8 @@ async function pollStatus() {
   } catch {
     showStatus("The status of your order is temporarily unavailable. Retrying.");
   }
-  setTimeout(pollStatus, REFRESH_MS);
+  const pageAgeMs = performance.now();
+  setTimeout(pollStatus, Math.min(REFRESH_MS + pageAgeMs / 20, REFRESH_MS_MAX));
 }
 
 setTimeout(pollStatus, REFRESH_MS);

@@ -7,21 +7,26 @@
 //! | `POST /refresh` `{"refresh_token"}` | the same, with new tokens; the old refresh token expires after a few seconds |
 //! | `POST /logout` `{"refresh_token"}` | 204 |
 //! | `GET /register`, `GET /login` | redirects browsers to `/account` |
+//! | `GET /profile` | `{"username", "email", "address"}`; needs an access token |
+//! | `POST /profile/address` `{"name", "street", "postal_code", "city", "country"}` | 204; needs an access token |
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
+use axum::extract::{FromRef, State};
 use axum::response::Redirect;
 use axum::routing::{get, post};
-use axum::{Json, Router, extract::State};
-use example_service::{Input, Problem, Service, new_id, new_secret, retry};
+use axum::{Json, Router};
+use example_service::{Input, Problem, Service, check_visible, new_id, new_secret, retry};
 use http::StatusCode;
 use kv_client::{Client, Code, Document, DocumentError, Documents, Error};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::token::{Issuer, User};
+use crate::documents::addresses;
+use crate::rules::address::Address;
+use crate::token::{Issuer, User, Verifier};
 
 /// How long a session lasts after the login.
 const SESSION_TTL_S: i64 = 30 * 24 * 3600;
@@ -96,6 +101,15 @@ pub(crate) struct LoginResponse {
     pub(crate) refresh_token: String,
 }
 
+/// What users see of their own account.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    username: String,
+    pub(crate) email: String,
+    /// `None` until the user has entered one.
+    pub(crate) address: Option<Address>,
+}
+
 /// All accounts by name.
 pub(crate) fn accounts(store: &Client) -> Documents<Account> {
     Documents::new(store, "shop/users/")
@@ -106,10 +120,18 @@ struct AccountService {
     store: Client,
     accounts: Documents<Account>,
     sessions: Documents<Session>,
+    addresses: Documents<Address>,
     issuer: Issuer,
+    verifier: Verifier,
     hash_permits: Arc<Semaphore>,
     /// For users that do not exist, so that their logins take as long as others.
     dummy_hash: Arc<str>,
+}
+
+impl FromRef<AccountService> for Verifier {
+    fn from_ref(service: &AccountService) -> Verifier {
+        service.verifier.clone()
+    }
 }
 
 /// Runs the service.
@@ -123,7 +145,9 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let state = AccountService {
         accounts: accounts(&service.store),
         sessions: Documents::new(&service.store, "shop/sessions/"),
+        addresses: addresses(&service.store),
         issuer,
+        verifier: Verifier::watch(&service),
         hash_permits: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
         dummy_hash: hash_password(&new_id())?.into(),
         store: service.store.clone(),
@@ -135,8 +159,10 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         .route("/login", redirect_to_page.post(login))
         .route("/refresh", post(refresh))
         .route("/logout", post(logout))
+        .route("/profile", get(get_profile))
+        .route("/profile/address", post(save_address))
         .with_state(state);
-    let paths = ["/register", "/login", "/refresh", "/logout"];
+    let paths = ["/register", "/login", "/refresh", "/logout", "/profile"];
     service.serve_api(&paths, router).await
 }
 
@@ -175,6 +201,7 @@ async fn register(
 }
 
 fn validate_registration(registration: &Registration) -> Result<(), Problem> {
+    check_visible("username", &registration.username)?;
     let has_valid_chars = registration
         .username
         .chars()
@@ -192,7 +219,7 @@ fn validate_registration(registration: &Registration) -> Result<(), Problem> {
         let message = "expected an address such as ada@example.com";
         return Err(Problem::invalid("email", message));
     }
-    Ok(())
+    check_visible("email", &registration.email)
 }
 
 fn is_email_address(text: &str) -> bool {
@@ -213,6 +240,7 @@ async fn login(
     State(service): State<AccountService>,
     Input(login): Input<Login>,
 ) -> Result<Json<LoginResponse>, Problem> {
+    check_visible("username", &login.username)?;
     let username = login.username.to_lowercase();
     let stored = service
         .accounts
@@ -281,6 +309,38 @@ async fn logout(
             }) => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn get_profile(
+    State(service): State<AccountService>,
+    user: User,
+) -> Result<Json<Profile>, Problem> {
+    let (account, address) = tokio::try_join!(
+        service.accounts.get(&user.username),
+        service.addresses.get(&user.id)
+    )?;
+    let account = account.filter(|account| account.value.user_id == user.id);
+    let account = account.ok_or_else(|| Problem::not_found("such account"))?;
+    Ok(Json(Profile {
+        username: account.name,
+        email: account.value.email,
+        address: address.map(|address| address.value),
+    }))
+}
+
+async fn save_address(
+    State(service): State<AccountService>,
+    user: User,
+    Input(address): Input<Address>,
+) -> Result<StatusCode, Problem> {
+    let address = address.validated()?;
+    let stored = service.addresses.get(&user.id).await?;
+    // A new revision of the same address would tell staff that it has changed.
+    if stored.is_none_or(|stored| stored.value != address) {
+        let put = service.addresses.put(&user.id, &address)?;
+        service.store.transaction().change(put).commit().await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -434,6 +494,7 @@ mod tests {
             "ada@host",
             "a da@example.com",
             "a@b@c.d",
+            "a\u{200B}da@example.com",
         ] {
             assert_eq!(
                 rejected_field("ada", "correct horse", email).as_deref(),

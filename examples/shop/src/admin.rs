@@ -1,5 +1,5 @@
-//! The service `admin`: the page on which staff add and update products. The service
-//! `catalogue-admin` stores them.
+//! The service `admin`: the pages for staff. This file has the page of the products, which the
+//! service `catalogue-admin` stores.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -7,9 +7,13 @@
 //! | `GET /admin?edit=ID` | the same, with this product in the form |
 //! | `GET /admin?saved=ID` | the same, confirming that this product was saved |
 //! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then redirects to the page |
+//! | `POST /admin/remove` | removes a product; then redirects to the page |
+//! | `GET /admin/orders`, `POST /admin/orders` | the page of the [`orders`]; ships one |
 //!
 //! A `GoodsVersion` holds the revisions that the cache of products and stock must reach, so that
 //! the page shows what was just saved. A `Problem` is an HTTP error response.
+
+mod orders;
 
 use std::collections::BTreeSet;
 
@@ -24,19 +28,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::accounts::Login;
-use crate::backend::{self, CallOptions};
+use crate::backend;
 use crate::cache::{GoodsCache, GoodsVersion};
-use crate::catalogue_admin::SavedProduct;
-use crate::rules::goods::{Item, Product, categories};
+use crate::catalogue_admin::{Removal, SavedProduct};
+use crate::rules::goods::{Item, Product, categories, product_id_from_name};
 use crate::rules::money::Cents;
 use crate::rules::product_update::DEFAULT_PICTURE;
 use crate::web::{
-    PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware,
-    render_with_problem, with_cookies,
+    PageFrame, Visitor, WebContext, describe_problem, page_middleware, render_with_problem,
+    with_cookies,
 };
-
-/// The `saved` argument of a page that confirms no saved product.
-const NOTHING_SAVED: String = String::new();
 
 const PICTURES: [&str; 9] = [
     "/pictures/shirt.svg",
@@ -76,13 +77,16 @@ struct ProductForm {
     is_edit: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 struct PageQuery {
     /// The ID of the product that the form shows.
     edit: Option<String>,
     /// The ID of the product that has just been saved.
     #[serde(default)]
     saved: String,
+    /// Whether a product has just been removed.
+    #[serde(default)]
+    removed: bool,
 }
 
 #[derive(Template)]
@@ -91,8 +95,7 @@ struct AdminPage {
     frame: PageFrame,
     is_staff: bool,
     problem: Option<String>,
-    /// The ID of the product that has just been saved, or empty.
-    saved: String,
+    query: PageQuery,
     form: ProductForm,
     categories: BTreeSet<String>,
     items: Vec<Item>,
@@ -110,6 +113,11 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
     let router = Router::new()
         .route("/admin", get(show_page).post(save_product))
         .route("/admin/login", get(show_page).post(log_in))
+        .route("/admin/remove", get(show_page).post(remove_product))
+        .route(
+            "/admin/orders",
+            get(orders::show_orders).post(orders::ship_order),
+        )
         .fallback(async || Problem::not_found("such page"))
         .layer(middleware::from_fn_with_state(web, page_middleware))
         .with_state(admin);
@@ -120,13 +128,13 @@ async fn show_page(
     State(mut admin): State<Admin>,
     Extension(visitor): Extension<Visitor>,
     Query(version): Query<GoodsVersion>,
-    Query(PageQuery { edit, saved }): Query<PageQuery>,
+    Query(query): Query<PageQuery>,
 ) -> Result<Response, Problem> {
     let mut form = ProductForm::default();
     if visitor.is_staff() {
         admin.goods.wait_for_version(version).await;
-        if let Some(id) = edit {
-            let item = admin.goods.item(&id)?;
+        if let Some(id) = &query.edit {
+            let item = admin.goods.item(id)?;
             form = ProductForm::from_product(
                 item.ok_or_else(|| Problem::not_found("such product"))?
                     .product,
@@ -135,7 +143,7 @@ async fn show_page(
     }
 
     let problem = None;
-    admin.render_page(&visitor, form, saved, problem)
+    admin.render_page(&visitor, form, query, problem)
 }
 
 async fn log_in(
@@ -148,7 +156,7 @@ async fn log_in(
         Err(problem) => admin.render_page(
             &visitor,
             ProductForm::default(),
-            NOTHING_SAVED,
+            PageQuery::default(),
             Some(problem),
         ),
     }
@@ -159,29 +167,28 @@ async fn save_product(
     Extension(visitor): Extension<Visitor>,
     Form(form): Form<ProductForm>,
 ) -> Result<Response, Problem> {
-    if visitor.user.is_none() {
-        let problem = Problem::new(
-            StatusCode::UNAUTHORIZED,
-            "nothing was saved: log in again first",
-        );
-        return admin.render_page(&visitor, form, NOTHING_SAVED, Some(problem));
+    if let Err(problem) = require_login(&visitor) {
+        return admin.render_page(&visitor, form, PageQuery::default(), Some(problem));
     }
 
     let is_from_list = !form.expected_quantity.is_empty();
     match admin.submit_product(&visitor, &form).await {
-        Ok(SavedProduct {
-            product_id,
-            revision,
-        }) => {
-            let version = GoodsVersion {
-                products: revision,
-                stock: revision,
-            };
+        Ok(saved) => {
             let saved_query =
-                serde_urlencoded::to_string([("saved", product_id)]).unwrap_or_default();
+                serde_urlencoded::to_string([("saved", &saved.product_id)]).unwrap_or_default();
             let fragment = if is_from_list { "#saved" } else { "" };
-            let location = format!("/admin?{}&{saved_query}{fragment}", version.to_query());
+            let location = format!("{}&{saved_query}{fragment}", page_after(&saved));
             Ok(Redirect::to(&location).into_response())
+        }
+        Err(problem)
+            if problem.status.is_client_error()
+                && (is_from_list || form.is_edit)
+                && admin.is_removed(&form.name) =>
+        {
+            Err(Problem::new(
+                StatusCode::CONFLICT,
+                "this product has been removed in the meantime",
+            ))
         }
         Err(problem) => {
             // Input from a row of the product list is not shown again in the main form. Submitting
@@ -191,12 +198,54 @@ async fn save_product(
             } else {
                 form
             };
-            admin.render_page(&visitor, form, NOTHING_SAVED, Some(problem))
+            admin.render_page(&visitor, form, PageQuery::default(), Some(problem))
         }
     }
 }
 
+async fn remove_product(
+    State(admin): State<Admin>,
+    Extension(visitor): Extension<Visitor>,
+    Form(removal): Form<Removal>,
+) -> Result<Response, Problem> {
+    require_login(&visitor)?;
+    let (backend, call) = (&admin.web.backend, visitor.call("Removing products"));
+    match backend.post("/admin/products/remove", &removal, call).await {
+        Ok(saved) => {
+            let location = format!("{}&removed=true", page_after(&saved));
+            Ok(Redirect::to(&location).into_response())
+        }
+        Err(problem) => admin.render_page(
+            &visitor,
+            ProductForm::default(),
+            PageQuery::default(),
+            Some(problem),
+        ),
+    }
+}
+
+fn require_login(visitor: &Visitor) -> Result<(), Problem> {
+    let message = "nothing was saved: log in again first";
+    match visitor.user {
+        Some(_) => Ok(()),
+        None => Err(Problem::new(StatusCode::UNAUTHORIZED, message)),
+    }
+}
+
+/// The address of the page that waits for this change.
+fn page_after(saved: &SavedProduct) -> String {
+    let version = GoodsVersion {
+        products: saved.revision,
+        stock: saved.revision,
+    };
+    format!("/admin?{}", version.to_query())
+}
+
 impl ProductForm {
+    fn product_id(&self) -> String {
+        product_id_from_name(&self.name)
+    }
+
     /// The form for editing a product. It has no price and quantity: staff change those in the
     /// product list, whose forms detect concurrent changes.
     fn from_product(product: Product) -> ProductForm {
@@ -268,16 +317,16 @@ impl ProductForm {
 }
 
 impl Admin {
+    fn is_removed(&self, name: &str) -> bool {
+        matches!(self.goods.item(&product_id_from_name(name)), Ok(None))
+    }
+
     async fn submit_product(
         &self,
         visitor: &Visitor,
         form: &ProductForm,
     ) -> Result<SavedProduct, Problem> {
-        let call = CallOptions {
-            token: visitor.token.as_deref(),
-            // The text names the feature in error messages.
-            ..anonymous_call("Changing products")
-        };
+        let call = visitor.call("Changing products");
         let body = form.to_request_body()?;
         self.web.backend.post("/admin/products", &body, call).await
     }
@@ -286,7 +335,7 @@ impl Admin {
         &self,
         visitor: &Visitor,
         form: ProductForm,
-        saved: String,
+        query: PageQuery,
         problem: Option<Problem>,
     ) -> Result<Response, Problem> {
         let is_staff = visitor.is_staff();
@@ -301,7 +350,7 @@ impl Admin {
             frame: self.web.frame(visitor, cart_quantity),
             is_staff,
             problem: problem.as_ref().map(describe_problem),
-            saved,
+            query,
             form,
             categories: categories(&items),
             items,

@@ -19,11 +19,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// which service does not respond.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Flags of services with pages.
+/// Flags of services that call others.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct Args {
-    /// The balancer, through which pages call the other services
+    /// The balancer, through which this service calls the others
     #[arg(
         long,
         env = "BALANCER",
@@ -125,6 +125,8 @@ impl Backend {
             }
             // `reported` parses the body, and returns `None` unless it is a service's error.
             status => Err(match Problem::reported(&response) {
+                // During an update, the instance may be of a release that lacks the path.
+                Some(problem) if problem == Problem::not_found("such path") => not_available(call),
                 Some(problem) => problem,
                 // The service has no instance, so the response is from the balancer, or from
                 // another service that does not know the path.

@@ -22,7 +22,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct GoodsVersion {
-    /// The highest revision of any product.
+    /// The highest revision of any product, or of the removal of one.
     pub(crate) products: i64,
     /// The highest revision of any product's stock.
     pub(crate) stock: i64,
@@ -35,10 +35,22 @@ impl GoodsVersion {
     }
 }
 
-fn latest_revision<T>(mirror: &Mirror<T>) -> i64 {
+fn latest_revision<T>(mirror: &Mirror<T>, is_counted: impl Fn(&T) -> bool) -> i64 {
     let documents = mirror.documents().unwrap_or_default();
-    let revisions = documents.values().map(|document| document.revision);
-    revisions.max().unwrap_or_default()
+    let counted = documents
+        .values()
+        .filter(|document| is_counted(&document.value));
+    counted
+        .map(|document| document.revision)
+        .max()
+        .unwrap_or_default()
+}
+
+/// `None` if the stock records the product's removal, which may arrive before its deletion.
+fn item_for_sale(product: &Document<Product>, stock: &Mirrored<Stock>) -> Option<Item> {
+    let stock = stock.get(&product.name);
+    let is_removed = stock.is_some_and(|stock| stock.value.is_removed);
+    (!is_removed).then(|| Item::new(product, stock))
 }
 
 /// All goods in memory, kept up to date by watches. Asking for them fails until they have been read
@@ -71,7 +83,7 @@ impl GoodsCache {
     pub(crate) fn item(&self, id: &str) -> Result<Option<Item>, Problem> {
         let (products, stock) = self.documents()?;
         let product = products.get(id);
-        Ok(product.map(|product| Item::new(product, stock.get(id))))
+        Ok(product.and_then(|product| item_for_sale(product, &stock)))
     }
 
     /// A product and its stock, with their revisions; none if one of them is not known.
@@ -87,8 +99,8 @@ impl GoodsCache {
     pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
         let (products, stock) = self.documents()?;
         let items = products
-            .iter()
-            .map(|(id, product)| Item::new(product, stock.get(id)));
+            .values()
+            .filter_map(|product| item_for_sale(product, &stock));
         Ok(items.collect())
     }
 
@@ -100,9 +112,10 @@ impl GoodsCache {
 
     /// The revisions that this cache has reached.
     pub(crate) fn version(&self) -> GoodsVersion {
+        let latest_removal = latest_revision(&self.stock, |stock| stock.is_removed);
         GoodsVersion {
-            products: latest_revision(&self.products),
-            stock: latest_revision(&self.stock),
+            products: latest_revision(&self.products, |_| true).max(latest_removal),
+            stock: latest_revision(&self.stock, |_| true),
         }
     }
 

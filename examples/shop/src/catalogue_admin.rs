@@ -1,4 +1,4 @@
-//! The service `catalogue-admin`: lets staff add and update products.
+//! The service `catalogue-admin`: lets staff add, update and remove products.
 //!
 //! `POST /admin/products` `{"name", "category", "price", "quantity", "picture", "description",
 //! "image_url"}` adds a product, or updates the one with this name. It answers 201 or 200 with
@@ -10,6 +10,9 @@
 //! concurrent sales are not lost. If it is the same as `"quantity"`, the stock stays as it is.
 //! `"expected_price"` does the same for the price, and then name, category and picture do not
 //! change.
+//!
+//! `POST /admin/products/remove` `{"product_id"}` removes a product, and answers 200 in the same
+//! form, also if it has already been removed. Orders keep their own copy of its name and price.
 
 use axum::extract::{FromRef, State};
 use axum::{Json, Router, routing::post};
@@ -23,6 +26,9 @@ use crate::rules::goods::{Product, Stock};
 use crate::rules::product_update::Delivery as ProductUpdate;
 use crate::token::{User, Verifier};
 
+/// More than the ID of the longest name has.
+const PRODUCT_ID_BYTES_MAX: usize = 512;
+
 /// The response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedProduct {
@@ -30,6 +36,13 @@ pub(crate) struct SavedProduct {
     pub(crate) product_id: String,
     /// The revision of the store with this change.
     pub(crate) revision: i64,
+}
+
+/// A request to remove a product.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Removal {
+    product_id: String,
 }
 
 #[derive(Clone)]
@@ -58,6 +71,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
 
     let router = Router::new()
         .route("/admin/products", post(save_product))
+        .route("/admin/products/remove", post(remove_product))
         .with_state(admin);
     // The balancer routes requests for the listed paths to this service.
     service.serve_api(&["/admin/products"], router).await
@@ -68,17 +82,15 @@ async fn save_product(
     user: User,
     Input(update): Input<ProductUpdate>,
 ) -> Result<(StatusCode, Json<SavedProduct>), Problem> {
-    if !user.is_staff {
-        let message = "only staff can change products";
-        return Err(Problem::new(StatusCode::FORBIDDEN, message));
-    }
-
+    user.require_staff("change products")?;
     let id = update.product_id()?;
     loop {
         let (existing, stock) =
             tokio::try_join!(service.products.get(&id), service.stock.get(&id))?;
         let product = update.apply_to_product(existing.as_ref().map(|existing| &existing.value))?;
-        let new_stock = update.apply_to_stock(stock.as_ref().map(|stock| stock.value))?;
+        let old_stock = stock.as_ref().map(|stock| stock.value);
+        let old_stock = old_stock.filter(|stock| !stock.is_removed);
+        let new_stock = update.apply_to_stock(old_stock)?;
 
         // `as_read` requires that a document is unchanged since it was read, or is still absent.
         // Otherwise the loop tries again.
@@ -94,7 +106,7 @@ async fn save_product(
         if let Some(revision) = service.store.change_if(conditions, changes).await? {
             let quantity = new_stock.quantity;
             tracing::info!(product = id, quantity, staff = user.username, "stored");
-            let status = match stock {
+            let status = match old_stock {
                 Some(_) => StatusCode::OK,
                 None => StatusCode::CREATED,
             };
@@ -105,4 +117,32 @@ async fn save_product(
             return Ok((status, Json(saved)));
         }
     }
+}
+
+async fn remove_product(
+    State(service): State<CatalogueAdmin>,
+    user: User,
+    Input(Removal { product_id }): Input<Removal>,
+) -> Result<Json<SavedProduct>, Problem> {
+    user.require_staff("remove products")?;
+    if product_id.len() > PRODUCT_ID_BYTES_MAX {
+        return Err(Problem::not_found("such product"));
+    }
+
+    // The stock outlives the product, so a repeated request finds it too.
+    let stock = service.stock.get(&product_id).await?;
+    stock.ok_or_else(|| Problem::not_found("such product"))?;
+
+    // An order requires that its products are unchanged, so none is placed after this.
+    let removal = service
+        .store
+        .transaction()
+        .change(service.products.remove(&product_id))
+        .change(service.stock.put(&product_id, &Stock::REMOVED)?);
+    let revision = removal.commit().await?;
+    tracing::info!(product = product_id, staff = user.username, "removed");
+    Ok(Json(SavedProduct {
+        product_id,
+        revision,
+    }))
 }

@@ -2,6 +2,7 @@
 
 use kv_client::{Client, Documents};
 
+use crate::rules::address::Address;
 use crate::rules::goods::{Product, Stock};
 use crate::rules::order::{Order, QueuedTask, Status};
 
@@ -13,6 +14,12 @@ pub(crate) fn products(store: &Client) -> Documents<Product> {
 /// The quantity in stock, by product ID.
 pub(crate) fn stock(store: &Client) -> Documents<Stock> {
     Documents::new(store, "shop/stock/")
+}
+
+/// The address of each customer who has entered one, by user ID. Addresses are separate from
+/// accounts, so that the service `orders` can read them without the hashes of passwords.
+pub(crate) fn addresses(store: &Client) -> Documents<Address> {
+    Documents::new(store, "shop/addresses/")
 }
 
 /// The orders, named `USER/ORDER` after the IDs of the user and the order.

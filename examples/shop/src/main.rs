@@ -5,12 +5,12 @@
 //! | module | service | writes |
 //! | --- | --- | --- |
 //! | [`storefront`] | the pages of the shop | |
-//! | [`admin`] | the page for staff | |
+//! | [`admin`] | the pages for staff | |
 //! | [`catalogue`] | products as JSON | |
-//! | [`catalogue_admin`] | changes products | products, stock |
-//! | [`accounts`] | registers users and logs them in | users, sessions, keys |
-//! | [`orders`] | places orders | orders, stock |
-//! | [`payments`] | charges and ships orders | order status |
+//! | [`catalogue_admin`] | changes and removes products | products, stock |
+//! | [`accounts`] | registers users and logs them in | users, addresses, sessions, keys |
+//! | [`orders`] | places and ships orders | orders, stock |
+//! | [`payments`] | charges orders | order status |
 //!
 //! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`]
 //! simulates an external payment provider.
@@ -72,7 +72,7 @@ enum Command {
     },
     /// Run the pages of the shop
     Storefront(backend::Args),
-    /// Run the page for staff
+    /// Run the pages for staff
     Admin(backend::Args),
     /// Run the service that lists products
     Catalogue,
@@ -80,9 +80,9 @@ enum Command {
     CatalogueAdmin,
     /// Run the service that registers users and logs them in
     Accounts,
-    /// Run the service that places orders
-    Orders,
-    /// Run the service that charges and ships orders
+    /// Run the service that places and ships orders
+    Orders(backend::Args),
+    /// Run the service that charges orders
     Payments(payments::Args),
     /// Run a payment provider, slow and unreliable as in real life
     Provider(provider::Args),
@@ -130,7 +130,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
             async { catalogue::run(open_service("catalogue").await?).await },
             async { catalogue_admin::run(open_service("catalogue-admin").await?).await },
             async { accounts::run(open_service("accounts").await?).await },
-            async { orders::run(open_service("orders").await?).await },
+            async { orders::run(open_service("orders").await?, pages.clone()).await },
             async { payments::run(open_service("payments").await?, payments).await },
         )
         .map(drop),
@@ -143,7 +143,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
             catalogue_admin::run(open_service("catalogue-admin").await?).await
         }
         Command::Accounts => accounts::run(open_service("accounts").await?).await,
-        Command::Orders => orders::run(open_service("orders").await?).await,
+        Command::Orders(args) => orders::run(open_service("orders").await?, args).await,
         Command::Payments(args) => payments::run(open_service("payments").await?, args).await,
         Command::Provider(args) => provider::run(args).await,
     }

@@ -11,22 +11,30 @@
 //! key becomes the ID of the order, and there is only one. With `"total_price"`, an order is placed
 //! only if it costs exactly that.
 //!
+//! The service calls `payments` for each new order, and staff ship it: see [`shipping`].
+//!
 //! `Documents` are JSON values under a key prefix: `below` narrows the prefix, and `mirror` follows
 //! them in memory. A `Problem` is an HTTP error response.
+
+pub(crate) mod shipping;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{FromRef, Path, State};
-use axum::{Json, Router, routing::get};
+use axum::routing::{get, post};
+use axum::{Json, Router};
 use example_service::{Input, Problem, RequestId, Service, new_id, retry};
 use http::{HeaderMap, StatusCode};
-use kv_client::{Client, Document, Documents};
+use kv_client::{Client, Document, Documents, Error, Mirror};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use crate::backend;
 use crate::cache::GoodsCache;
-use crate::documents::{orders, products, statuses, stock, tasks};
+use crate::documents::{addresses, orders, products, statuses, stock, tasks};
+use crate::payments::grpc::PaymentsClient;
+use crate::rules::address::Address;
 use crate::rules::goods::{Product, Stock};
 use crate::rules::money::Cents;
 use crate::rules::order::{Order, QueuedTask, Status, Task, Wish as RequestedItem, validate_items};
@@ -36,7 +44,7 @@ use crate::token::{User, Verifier};
 const PLACE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause after the store has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The most orders that `GET /orders` returns. The storefront's page of orders states this number.
+/// The most orders that `GET /orders` returns. The pages of orders state this number.
 const LISTED_ORDERS_MAX: u32 = 50;
 /// The `field` of the `Problem` that is returned if the idempotency key belongs to another order.
 pub(crate) const IDEMPOTENCY_KEY_FIELD: &str = "Idempotency-Key";
@@ -88,6 +96,10 @@ struct Orders {
     orders: Documents<Order>,
     statuses: Documents<Status>,
     tasks: Documents<QueuedTask>,
+    /// The tasks, in memory.
+    queue: Mirror<QueuedTask>,
+    addresses: Documents<Address>,
+    payments: PaymentsClient,
     verifier: Verifier,
     /// Held by the one order that tries again after a conflict. Otherwise many buyers of one
     /// product would make each other fail over and over.
@@ -101,7 +113,7 @@ impl FromRef<Orders> for Verifier {
 }
 
 /// Runs the service.
-pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service, args: backend::Args) -> anyhow::Result<()> {
     let store = &service.store;
     let orders = Orders {
         store: store.clone(),
@@ -111,6 +123,9 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         orders: orders(store),
         statuses: statuses(store),
         tasks: tasks(store),
+        queue: service.mirror(&tasks(store)),
+        addresses: addresses(store),
+        payments: PaymentsClient::new(&args.balancer)?,
         verifier: Verifier::watch(&service),
         retry_lock: Arc::default(),
     };
@@ -118,9 +133,11 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let router = Router::new()
         .route("/orders", get(list_orders).post(place_order))
         .route("/orders/{id}", get(get_order))
+        .route("/staff/orders", get(shipping::list_orders))
+        .route("/staff/orders/ship", post(shipping::ship_order))
         .with_state(orders.clone());
     tokio::select! {
-        served = service.serve_api(&["/orders"], router) => served,
+        served = service.serve_api(&["/orders", "/staff/orders"], router) => served,
         () = orders.restock_declined_orders() => Ok(()),
     }
 }
@@ -151,6 +168,7 @@ async fn place_order(
         })??;
 
     tracing::info!(order = order_name, total_price = %order.total_price, "placed");
+    service.payments.start_payment(&order_id, &headers);
     let receipt = OrderReceipt {
         order_id,
         user_id: user.id,
@@ -165,16 +183,18 @@ fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
         return Ok(new_id());
     };
     let key = key.to_str().unwrap_or_default();
-    if key.is_empty()
-        || key.len() > IDEMPOTENCY_KEY_BYTES_MAX
-        || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    {
+    if !is_valid_id(key) {
         let message = format!(
             "Idempotency-Key: expected up to {IDEMPOTENCY_KEY_BYTES_MAX} letters, digits and hyphens"
         );
         return Err(Problem::new(StatusCode::BAD_REQUEST, message));
     }
     Ok(key.to_owned())
+}
+
+fn is_valid_id(id: &str) -> bool {
+    (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&id.len())
+        && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
 async fn get_order(
@@ -411,7 +431,7 @@ impl Orders {
     /// Returns the goods of declined orders to the stock. All instances do this, and the
     /// transaction makes sure that it happens once.
     async fn restock_declined_orders(&self) {
-        let mut tasks = self.tasks.mirror();
+        let mut tasks = self.queue.clone();
         loop {
             let queued = tasks.changed().await;
             for task in queued
@@ -441,26 +461,29 @@ impl Orders {
                 return Ok(());
             };
 
-            let mut conditions = vec![self.tasks.unchanged(task)];
-            let mut changes = vec![
-                self.tasks.remove(&task.name),
-                self.statuses.put(&task.name, &Status::Cancelled)?,
-            ];
+            let mut transaction = self
+                .store
+                .transaction()
+                .when(self.tasks.unchanged(task))
+                .change(self.tasks.remove(&task.name))
+                .change(self.statuses.put(&task.name, &Status::Cancelled)?);
             for line in &order.value.products {
-                // A product that is no longer sold has no stock.
-                let Some(stock) = self.stock.get(&line.product_id).await? else {
-                    continue;
-                };
-                let restocked = stock.value.restock(line.quantity);
-                conditions.push(self.stock.unchanged(&stock));
-                changes.push(self.stock.put(&stock.name, &restocked)?);
+                let stock = self.stock.edit(&line.product_id).await?;
+                // Returning the pieces must not bring a removed product's stock back.
+                if let Some(mut stock) = stock.filter(|stock| !stock.is_removed) {
+                    *stock = stock.restock(line.quantity);
+                    transaction = transaction.when(stock.unchanged()).change(stock.put()?);
+                }
             }
 
-            if self.store.change_if(conditions, changes).await?.is_some() {
-                tracing::info!(order = task.name, "cancelled, and the goods returned");
-                return Ok(());
+            match transaction.commit().await {
+                Ok(_) => break,
+                Err(Error::ConditionFailed { .. }) => {}
+                Err(error) => return Err(error.into()),
             }
         }
+        tracing::info!(order = task.name, "cancelled, and the goods returned");
+        Ok(())
     }
 }
 

@@ -1,8 +1,8 @@
 //! Prepares the store for the shop: users and their permissions, public paths, a member of staff,
 //! and sample goods.
 //!
-//! The setup is idempotent: another run reserves the same paths, and leaves all other existing data
-//! unchanged.
+//! The setup is idempotent: another run reserves the same paths, grants the permissions that a
+//! newer release needs, and leaves all other existing data unchanged.
 //!
 //! The last step of the setup enables authentication. So it needs no login itself, and a service
 //! that can log in knows that everything is prepared.
@@ -20,13 +20,14 @@ use example_service::{Args, new_id, new_secret, read_password, retry};
 use futures::future::try_join_all;
 use kv_client::proto::authpb::{Permission, permission::Type};
 use kv_client::proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
 };
 use kv_client::{Client, Config, Credentials, DocumentError, Documents, Error, prefix_end};
 use kv_process::private;
 
 use crate::accounts::{Account, accounts, hash_password};
 use crate::documents::{products, stock};
+use crate::payments::grpc;
 use crate::rules::goods::{Product, Stock, product_id_from_name};
 use crate::rules::money::Cents;
 
@@ -46,16 +47,16 @@ const SERVICE_PERMISSIONS: [(&str, &[&str], &[&str]); 7] = [
     (
         "accounts",
         &[],
-        &["users", "sessions", "keys", "private-keys"],
+        &["users", "addresses", "sessions", "keys", "private-keys"],
     ),
     (
         "orders",
-        &["products", "keys"],
+        &["products", "addresses", "keys"],
         &["stock", "orders", "order-status", "tasks"],
     ),
     (
         "payments",
-        &[],
+        &["keys"],
         &["order-status", "tasks", "payments-leader"],
     ),
 ];
@@ -63,13 +64,17 @@ const SERVICE_PERMISSIONS: [(&str, &[&str], &[&str]); 7] = [
 /// The public paths of each service. They are reserved, and so is everything below them: otherwise
 /// any service could claim `/account/login` and get the customers' passwords. A new service with
 /// public paths needs an entry here.
-const RESERVED_PATHS: [(&str, &[&str]); 6] = [
+const RESERVED_PATHS: [(&str, &[&str]); 7] = [
     ("storefront", &["/"]),
     ("admin", &["/admin"]),
     ("catalogue", &["/products"]),
     ("catalogue-admin", &["/admin/products"]),
-    ("accounts", &["/register", "/login", "/refresh", "/logout"]),
-    ("orders", &["/orders"]),
+    (
+        "accounts",
+        &["/register", "/login", "/refresh", "/logout", "/profile"],
+    ),
+    ("orders", &["/orders", "/staff/orders"]),
+    ("payments", &[grpc::SERVICE_PATH]),
 ];
 
 /// Name, category, price in cents, picture, pieces and description of the sample goods.
@@ -111,9 +116,13 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let auth_status = tokio::time::timeout(STORE_STARTUP_TIMEOUT, auth_status).await;
     let is_auth_enabled = auth_status.context("the store did not answer")?.enabled;
 
+    add_roles(&store).await?;
     reserve_paths(&store).await?;
-    add_staff(&store, &read_or_create_password(secrets, "staff")?).await?;
-    add_goods(&store).await?;
+    // Once there are staff, the goods are theirs: a product that they have removed must stay away.
+    if accounts(&store).get("staff").await?.is_none() {
+        add_goods(&store).await?;
+        add_staff(&store, &read_or_create_password(secrets, "staff")?).await?;
+    }
     if !is_auth_enabled {
         add_users(&store, secrets).await?;
         store.auth_enable().await?;
@@ -157,7 +166,7 @@ fn read_or_create_password(secrets: &Path, name: &str) -> anyhow::Result<String>
     Ok(password)
 }
 
-async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
+async fn add_roles(store: &Client) -> Result<(), Error> {
     let roles = SERVICE_PERMISSIONS.map(|(name, reads, writes)| {
         let reads = reads
             .iter()
@@ -170,8 +179,10 @@ async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
         add_role(store, name, reads.chain(writes).chain([announcements]))
     });
     try_join_all(roles).await?;
-    add_role(store, "balancer", [("services/".to_owned(), Type::Read)]).await?;
+    add_role(store, "balancer", [("services/".to_owned(), Type::Read)]).await
+}
 
+async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
     let services = SERVICE_PERMISSIONS.map(|(name, ..)| name);
     for name in services.into_iter().chain(["balancer", "root"]) {
         add_user(store, name, read_or_create_password(secrets, name)?).await?;
@@ -179,7 +190,7 @@ async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds a role with permissions for the keys below each prefix.
+/// Adds a role with permissions for the keys below each prefix, or completes an existing role.
 async fn add_role(
     store: &Client,
     name: &str,
@@ -190,13 +201,19 @@ async fn add_role(
     };
     ignore_already_exists(store.role_add(role).await)?;
 
+    let role = AuthRoleGetRequest {
+        role: name.to_owned(),
+    };
+    let granted = store.role_get(role).await?.perm;
     for (prefix, kind) in permissions {
         let permission = Permission {
             perm_type: kind.into(),
             range_end: prefix_end(prefix.as_bytes()),
             key: prefix.into(),
         };
-        store.role_grant_permission(name, permission).await?;
+        if !granted.contains(&permission) {
+            store.role_grant_permission(name, permission).await?;
+        }
     }
     Ok(())
 }
@@ -229,14 +246,14 @@ fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
 /// `root` can write these keys: the services' own permissions begin at `services/NAME/`.
 async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let reservations = Documents::new(store, "services/");
-    let puts = RESERVED_PATHS
-        .into_iter()
-        .map(|(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths })));
     // Write all reservations in one transaction. Otherwise the storefront's path `/` would briefly
     // cover the paths of the other services too.
-    let changes = puts.collect::<Result<_, _>>()?;
-    let no_conditions = Vec::new();
-    store.change_if(no_conditions, changes).await?;
+    let mut transaction = store.transaction();
+    for (service, paths) in RESERVED_PATHS {
+        let reservation = serde_json::json!({ "path": paths });
+        transaction = transaction.change(reservations.put(service, &reservation)?);
+    }
+    transaction.commit().await?;
     Ok(())
 }
 
@@ -272,7 +289,7 @@ async fn add_goods(store: &Client) -> anyhow::Result<()> {
         let id = product_id_from_name(name);
         let changes = vec![
             products.put(&id, &product)?,
-            stocks.put(&id, &Stock { quantity })?,
+            stocks.put(&id, &Stock::new(quantity))?,
         ];
         writes.push(store.change_if(vec![products.absent(&id)], changes));
     }

@@ -32,6 +32,17 @@ pub(crate) struct User {
     pub(crate) is_staff: bool,
 }
 
+impl User {
+    /// Fails with 403 for a customer. `action` completes the message "only staff can".
+    pub(crate) fn require_staff(&self, action: &str) -> Result<(), Problem> {
+        if self.is_staff {
+            return Ok(());
+        }
+        let message = format!("only staff can {action}");
+        Err(Problem::new(StatusCode::FORBIDDEN, message))
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Claims {
     #[serde(flatten)]

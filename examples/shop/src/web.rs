@@ -32,8 +32,13 @@ pub(crate) const MALFORMED_REQUEST: &str =
 
 const SVG: &str = "image/svg+xml";
 /// The name, content type and contents of each static file.
-const STATIC_FILES: [(&str, &str, &str); 14] = [
+const STATIC_FILES: [(&str, &str, &str); 15] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
+    (
+        "clicks.js",
+        "text/javascript",
+        include_str!("../assets/clicks.js"),
+    ),
     (
         "live.js",
         "text/javascript",
@@ -86,6 +91,14 @@ pub(crate) struct Visitor {
 impl Visitor {
     pub(crate) fn is_staff(&self) -> bool {
         self.user.as_ref().is_some_and(|user| user.is_staff)
+    }
+
+    /// Options for a call on this visitor's behalf. `purpose` names the feature in error messages.
+    pub(crate) fn call<'a>(&'a self, purpose: &'a str) -> CallOptions<'a> {
+        CallOptions {
+            token: self.token.as_deref(),
+            ..anonymous_call(purpose)
+        }
     }
 }
 
@@ -152,7 +165,10 @@ impl WebContext {
     fn problem_page(&self, visitor: &Visitor, problem: Problem) -> Response {
         let cart_quantity = 0;
         let frame = self.frame(visitor, cart_quantity);
-        let message = to_sentence(&problem.message);
+        let message = match problem.field.as_deref() {
+            Some("q") => to_sentence(&format!("search: {}", problem.message)),
+            _ => to_sentence(&problem.message),
+        };
         (problem.status, render(&ProblemPage { frame, message })).into_response()
     }
 

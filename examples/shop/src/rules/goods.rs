@@ -11,7 +11,7 @@ use kv_client::Document;
 use kv_process::plain::is_control;
 use serde::{Deserialize, Serialize};
 
-use example_service::Problem;
+use example_service::{Problem, check_visible};
 
 use super::money::Cents;
 
@@ -53,6 +53,10 @@ pub(crate) struct Product {
 pub(crate) struct Stock {
     /// How many there are.
     pub(crate) quantity: u32,
+    /// Whether the product has been removed. Its stock remains as a record with a revision, from
+    /// which caches can tell whether they have seen the removal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_removed: bool,
 }
 
 /// A product with its stock, as customers see it.
@@ -101,6 +105,7 @@ impl Filter {
             let message = format!("search for up to {SEARCH_CHARS_MAX} characters");
             return Err(Problem::invalid("q", message));
         }
+        check_visible("q", self.q.trim())?;
 
         let q = self.q.to_lowercase();
         let category = self.category.trim().to_lowercase();
@@ -141,8 +146,9 @@ where
     match expected {
         // Staff did not edit the field.
         Some(expected) if expected == new => Ok(current),
-        // Staff edited the field, but it has also changed in the store.
-        Some(expected) if expected != current => {
+        // Staff edited the field, but it has also changed in the store. After a double click, it has
+        // changed to the same value.
+        Some(expected) if expected != current && new != current => {
             let message = format!("it is {current} now: enter yours again");
             Err(Problem::conflict(field, message))
         }
@@ -258,6 +264,20 @@ impl Product {
 }
 
 impl Stock {
+    /// What remains of a removed product.
+    pub(crate) const REMOVED: Stock = Stock {
+        quantity: 0,
+        is_removed: true,
+    };
+
+    /// The stock of a product that is for sale.
+    pub(crate) fn new(quantity: u32) -> Stock {
+        Stock {
+            quantity,
+            is_removed: false,
+        }
+    }
+
     /// The stock as staff have counted it. `expected` is the quantity that their page showed, so
     /// that sales in the meantime are not lost. If it is `None`, the stock is overwritten.
     pub(crate) fn with_quantity(
@@ -270,7 +290,7 @@ impl Stock {
             return Err(Problem::invalid("quantity", message));
         }
         let quantity = merge_edit("quantity", self.quantity, expected, quantity)?;
-        Ok(Stock { quantity })
+        Ok(Stock::new(quantity))
     }
 
     /// Returns the stock after a sale. If there are too few pieces, the error names `error_field`
@@ -282,7 +302,7 @@ impl Stock {
         error_field: &str,
     ) -> Result<Stock, Problem> {
         let message = match self.quantity.checked_sub(pieces) {
-            Some(quantity) => return Ok(Stock { quantity }),
+            Some(quantity) => return Ok(Stock::new(quantity)),
             None if self.quantity == 0 => format!("{product_name} is sold out"),
             None => format!("only {} of {product_name} left", self.quantity),
         };
@@ -293,6 +313,7 @@ impl Stock {
     pub(crate) fn restock(self, pieces: u32) -> Stock {
         Stock {
             quantity: (self.quantity + pieces).min(QUANTITY_MAX),
+            ..self
         }
     }
 }
@@ -303,7 +324,7 @@ mod tests {
 
     #[test]
     fn stock_is_neither_sold_twice_nor_overwritten() {
-        let stock = |quantity| Stock { quantity };
+        let stock = Stock::new;
         assert_eq!(stock(3).sell(3, "Hat", "quantity"), Ok(stock(0)));
         assert_eq!(
             stock(3).sell(4, "Hat", "quantity").unwrap_err().message,
@@ -317,6 +338,7 @@ mod tests {
 
         assert_eq!(stock(3).with_quantity(20, None), Ok(stock(20)));
         assert_eq!(stock(3).with_quantity(20, Some(3)), Ok(stock(20)));
+        assert_eq!(stock(20).with_quantity(20, Some(3)), Ok(stock(20)));
         assert_eq!(
             stock(3).with_quantity(4, Some(4)),
             Ok(stock(3)),

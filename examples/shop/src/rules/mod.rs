@@ -1,5 +1,6 @@
 //! The rules of the shop, as functions that send no request and do not use the store.
 
+pub(crate) mod address;
 pub(crate) mod goods;
 pub(crate) mod money;
 pub(crate) mod order;

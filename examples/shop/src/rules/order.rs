@@ -6,9 +6,9 @@
 //!               └──► Task::Return ──► cancelled
 //! ```
 //!
-//! An order is three documents under the same name, `USER/ORDER`: the order itself, which never
-//! changes, its status, and the [`Task`] that is due next. Services watch the tasks, so that they
-//! only see orders that need work.
+//! An order is three documents under the same name, `USER/ORDER`: the order itself, its status, and
+//! the [`Task`] that is due next. Services watch the tasks, so that they only see orders that need
+//! work.
 
 use std::fmt;
 
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use example_service::{Problem, RequestId};
 
+use super::address::Address;
 use super::goods::Product;
 use super::money::{self, Cents};
 
@@ -37,6 +38,9 @@ pub(crate) struct Order {
     pub(crate) total_price: Cents,
     /// When it was placed.
     pub(crate) created_at: DateTime<Utc>,
+    /// The customer's address at the time when staff shipped the order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shipped_to: Option<Address>,
 }
 
 /// A product in an order, with its name and price at that time.
@@ -70,6 +74,17 @@ impl Status {
     /// Whether nothing more will happen.
     pub(crate) fn is_final(self) -> bool {
         matches!(self, Status::Shipped | Status::Cancelled)
+    }
+
+    /// False if the order has already been shipped. Fails if it must not be.
+    pub(crate) fn needs_shipping(self) -> Result<bool, Problem> {
+        let message = match self {
+            Status::Paid => return Ok(true),
+            Status::Shipped => return Ok(false),
+            Status::New => "this order has not been paid yet: do not ship it",
+            Status::Cancelled => "this order has been cancelled: do not ship it",
+        };
+        Err(Problem::conflict("order_id", message))
     }
 
     /// The text that the order page shows for this status. `age` is the time since the order.
@@ -106,7 +121,7 @@ pub(crate) enum Task {
         /// The total price.
         amount: Cents,
     },
-    /// Send the goods.
+    /// Send the goods. This task waits for staff.
     Ship,
     /// Return the goods to the stock.
     Return,
@@ -209,6 +224,7 @@ impl Order {
             products,
             total_price,
             created_at,
+            shipped_to: None,
         })
     }
 }

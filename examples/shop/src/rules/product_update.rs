@@ -3,7 +3,7 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-use example_service::Problem;
+use example_service::{Problem, check_visible};
 
 use super::goods::{Product, Stock, merge_edit, product_id_from_name, validate_name};
 use super::money::Cents;
@@ -44,6 +44,23 @@ fn missing_field(field: &str) -> Problem {
     )
 }
 
+/// Rejects invisible characters in the fields that have changed. Earlier releases have stored such
+/// characters, and staff must still be able to update those products.
+fn check_new_text(new: &Product, old: &Product) -> Result<(), Problem> {
+    for (field, new, old) in [
+        ("name", &new.name, &old.name),
+        ("category", &new.category, &old.category),
+        ("description", &new.description, &old.description),
+        ("image_url", &new.image_url, &old.image_url),
+    ] {
+        if new != old {
+            // `Product::validate` allows line breaks and tabs only in the description.
+            check_visible(field, &new.replace(['\n', '\t'], " "))?;
+        }
+    }
+    Ok(())
+}
+
 impl Delivery {
     /// The ID of the product.
     pub(crate) fn product_id(&self) -> Result<String, Problem> {
@@ -82,12 +99,15 @@ impl Delivery {
         }
 
         product.validate()?;
+        check_new_text(&product, existing.unwrap_or(&Product::default()))?;
         Ok(product)
     }
 
     fn update_existing(&self, existing: &Product) -> Result<Product, Problem> {
         // Different names, such as `C++ shirt` and `C# shirt`, can map to the same ID.
         if !existing.has_name(&self.name) {
+            // With an invisible character, both names would look the same in the message.
+            check_visible("name", &self.name)?;
             let message = format!(
                 "this is too similar to \"{}\": choose another name",
                 existing.name
@@ -196,6 +216,23 @@ mod tests {
                 .and_then(|problem| problem.field);
             let is_needed = ["category", "price", "quantity"].contains(&field);
             assert_eq!(rejected_field.as_deref(), is_needed.then_some(field));
+        }
+    }
+
+    #[test]
+    fn invisible_characters_are_rejected_unless_they_are_already_stored() {
+        for field in ["name", "category", "description", "image_url"] {
+            let mut fields = hat();
+            fields[field] = format!("{}\u{200B}s", fields[field].as_str().unwrap()).into();
+            let problem = apply_update(&fields, None).unwrap_err();
+            assert_eq!(problem.field.as_deref(), Some(field));
+
+            let stored = (
+                serde_json::from_value(fields.clone()).unwrap(),
+                Stock::new(3),
+            );
+            fields["price"] = 25.into();
+            assert!(apply_update(&fields, Some(&stored)).is_ok(), "{field}");
         }
     }
 

@@ -144,6 +144,13 @@ impl CartForm {
         Ok(items)
     }
 
+    /// Whether the quantities differ from those that the page has shown. The cookie cannot tell,
+    /// because the first request of a double click may already have changed it.
+    pub(super) fn is_edited(&self) -> bool {
+        let shown = self.values("shown_quantity");
+        !shown.is_empty() && shown != self.values("quantity")
+    }
+
     /// The total that the page has shown.
     pub(super) fn total_price(&self) -> Result<Cents, Problem> {
         let values = self.values("total_price");

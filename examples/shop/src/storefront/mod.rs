@@ -5,6 +5,7 @@
 //! | `/` | all goods; `?q=` searches, `?category=` filters |
 //! | `/cart` | the cart |
 //! | `/account` | registering and logging in |
+//! | `/account/profile` | the user's address |
 //! | `/my-orders`, `/my-orders/{id}` | the user's orders and their status |
 //! | `/events` | an event for each change of the goods, as a stream |
 //!
@@ -12,6 +13,7 @@
 //! down. Accounts and orders need other services, and a page says which feature is unavailable
 //! while one of them is down. All pages work without JavaScript.
 
+mod account;
 mod cart;
 
 use std::collections::BTreeSet;
@@ -31,17 +33,17 @@ use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
-use crate::accounts::Login;
 use crate::backend::{self, CallOptions};
 use crate::cache::{GoodsCache, GoodsVersion};
 use crate::orders::{IDEMPOTENCY_KEY_FIELD, OrderReceipt, OrderView};
 use crate::rules::goods::{Filter, Item, categories};
 use crate::rules::money::Cents;
-use crate::rules::order::Wish as RequestedItem;
+use crate::rules::order::{Status, Wish as RequestedItem};
 use crate::web::{
-    PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware, render,
-    render_with_problem, static_files, to_sentence, with_cookies,
+    PageFrame, Visitor, WebContext, page_middleware, render, render_with_problem, static_files,
+    to_sentence, with_cookies,
 };
+use account::{log_in, log_out, register, save_address, show_account, show_profile};
 use cart::{Cart, CartForm, malformed_form};
 
 /// Changes within this interval are combined into one event.
@@ -75,6 +77,7 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
         .route("/account/login", get(show_account).post(log_in))
         .route("/account/register", get(show_account).post(register))
         .route("/account/logout", get(show_account).post(log_out))
+        .route("/account/profile", get(show_profile).post(save_address))
         .route("/my-orders", get(list_orders))
         .route("/my-orders/{id}", get(show_order))
         .fallback(async || Problem::not_found("such page"))
@@ -125,6 +128,13 @@ impl PageContext {
         cart.items
             .retain(|entry| !matches!(self.goods.item(&entry.product_id), Ok(None)));
         cart
+    }
+
+    /// Whether one of these items is in the cart's cookie, and is no longer sold.
+    fn has_removed_product(&self, items: &[RequestedItem]) -> bool {
+        let (stored, for_sale) = (Cart::from_headers(&self.headers), self.cart());
+        let mut ids = items.iter().map(|item| &item.product_id);
+        ids.any(|id| stored.quantity(id) > for_sale.quantity(id))
     }
 
     /// What the header of every page shows.
@@ -214,6 +224,8 @@ struct AddToCartForm {
     /// The query string of the page that sent the form, to redirect back to it.
     #[serde(default)]
     from: String,
+    /// The pieces in the cart, as that page has shown them.
+    in_cart: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -229,6 +241,7 @@ struct CartPage {
     frame: PageFrame,
     lines: Vec<CartLine>,
     total: Cents,
+    has_removed_product: bool,
     notice: Option<&'static str>,
     problem: Option<String>,
 }
@@ -246,7 +259,11 @@ async fn add_to_cart(
 ) -> Result<Response, Problem> {
     context.ensure_product_exists(&form.product_id)?;
     let mut cart = context.cart();
-    cart.add_one(&form.product_id)?;
+    // After a double click, the first request may already have added the piece.
+    let wanted = form.in_cart.map(|shown| shown.saturating_add(1));
+    if wanted != Some(cart.quantity(&form.product_id)) {
+        cart.add_one(&form.product_id)?;
+    }
 
     let filter: Filter = serde_urlencoded::from_str(&form.from).unwrap_or_default();
     // The fragment scrolls the page back to the product. IDs can contain non-ASCII letters.
@@ -271,6 +288,9 @@ async fn set_quantities(
     let items = CartForm(fields).items()?;
     if items.is_empty() {
         return Err(malformed_form());
+    }
+    if context.has_removed_product(&items) {
+        return Ok(Redirect::to("/cart").into_response());
     }
 
     let cart = context.cart_with_quantities(&items)?;
@@ -344,6 +364,7 @@ impl PageContext {
             frame: self.frame(),
             total: Cents(lines.iter().map(|line| line.sum.0).sum()),
             lines,
+            has_removed_product: self.has_removed_product(&Cart::from_headers(&self.headers).items),
             notice,
             problem: problem
                 .as_ref()
@@ -375,10 +396,8 @@ fn order_call_options<'a>(
     idempotency_key: Option<&'a str>,
 ) -> CallOptions<'a> {
     CallOptions {
-        token: visitor.token.as_deref(),
         idempotency_key,
-        // Sets the name of the feature for error messages.
-        ..anonymous_call("Ordering")
+        ..visitor.call("Ordering")
     }
 }
 
@@ -387,7 +406,11 @@ async fn check_out(
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
     let form = CartForm(fields);
-    let total_price = form.total_price()?;
+    let (total_price, items) = (form.total_price()?, form.items()?);
+    if context.has_removed_product(&items) {
+        // The page of the cart says so, and shows the new total.
+        return Ok(Redirect::to("/cart").into_response());
+    }
 
     let cookie_cart = context.cart();
     if cookie_cart.items.is_empty() {
@@ -401,7 +424,7 @@ async fn check_out(
         return Ok(Redirect::to(next).into_response());
     }
 
-    let mut cart = context.cart_with_quantities(&form.items()?)?;
+    let mut cart = context.cart_with_quantities(&items)?;
     let Some(user) = &context.visitor.user else {
         return Ok(with_cookies(
             Redirect::to("/account?next=cart"),
@@ -409,7 +432,7 @@ async fn check_out(
         ));
     };
 
-    if cart.items != cookie_cart.items {
+    if cart.items != cookie_cart.items || form.is_edited() {
         // The form has changed quantities. Show the cart again, so that the customer sees the new
         // total before paying.
         let next = if cart.items.is_empty() {
@@ -477,86 +500,4 @@ async fn show_order(context: PageContext, Path(id): Path<String>) -> Result<Resp
         explanation: order.status.explanation(age),
         order,
     }))
-}
-
-// Account
-
-/// What a visitor has typed to register or to log in.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct AccountForm {
-    username: String,
-    password: String,
-    email: String,
-    /// The page to go to afterwards: `cart` for the cart, and anything else for the home page.
-    next: String,
-}
-
-#[derive(Template)]
-#[template(path = "account.html")]
-struct AccountPage {
-    frame: PageFrame,
-    problem: Option<String>,
-    /// Shown again, except for the password.
-    form: AccountForm,
-}
-
-async fn show_account(context: PageContext, Query(form): Query<AccountForm>) -> Response {
-    let problem = None;
-    context.account_page(form, problem)
-}
-
-async fn register(context: PageContext, Form(form): Form<AccountForm>) -> Response {
-    let account = serde_json::json!({
-        "username": form.username, "password": form.password, "email": form.email,
-    });
-    let registered = context
-        .web
-        .backend
-        .post("/register", &account, anonymous_call("Registering"));
-    let registered: Result<serde_json::Value, Problem> = registered.await;
-    if let Err(problem) = registered {
-        return context.account_page(form, Some(&problem));
-    }
-
-    context.log_in(&form).await.unwrap_or_else(|problem| {
-        let message =
-            "your account has been created, but we could not log you in: log in again in a moment";
-        context.account_page(form, Some(&Problem::new(problem.status, message)))
-    })
-}
-
-async fn log_in(context: PageContext, Form(form): Form<AccountForm>) -> Response {
-    let logged_in = context.log_in(&form).await;
-    logged_in.unwrap_or_else(|problem| context.account_page(form, Some(&problem)))
-}
-
-async fn log_out(context: PageContext) -> Response {
-    with_cookies(
-        Redirect::to("/"),
-        context.web.log_out(&context.visitor).await,
-    )
-}
-
-impl PageContext {
-    async fn log_in(&self, form: &AccountForm) -> Result<Response, Problem> {
-        let login = Login {
-            username: form.username.clone(),
-            password: form.password.clone(),
-        };
-        let next = if form.next == "cart" { "/cart" } else { "/" };
-        Ok(with_cookies(
-            Redirect::to(next),
-            self.web.log_in(&login).await?,
-        ))
-    }
-
-    fn account_page(&self, form: AccountForm, problem: Option<&Problem>) -> Response {
-        let account = AccountPage {
-            frame: self.frame(),
-            problem: problem.map(describe_problem),
-            form,
-        };
-        render_with_problem(problem, &account)
-    }
 }

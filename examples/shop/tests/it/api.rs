@@ -10,8 +10,8 @@ use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::goods;
-use crate::shop::{ANONYMOUS, Customer, Shop, wait_until};
+use crate::shop::{ANONYMOUS, Customer, Shipping, Shop, wait_until};
+use crate::{goods, grpc, staff};
 
 const EMPTY_CART: &str = "";
 
@@ -262,14 +262,10 @@ async fn check_cache_miss_reads_from_the_store(shop: &Shop) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_process_can_run_all_services() {
-    let shop = Shop::start_with_flags(&["--monolith"]).await;
+    let shop = Shop::start_with(Shipping::ByStaff, &["--monolith"]).await;
     let ada = shop.register_customer("ada").await;
-    let order = ada.order_body(&[("straw-hat", 1)]);
-    let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
-    assert_eq!(status, 201, "{placed}");
-    let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
-    shop.poll_until(&path, Some(&ada), |order| order["status"] == "shipped")
-        .await;
+    let id = shop.place_order(&ada, "straw-hat", 1).await;
+    shop.wait_for_status(&ada, &id, "paid").await;
 
     let output = shop.script_output();
     let (_, addresses) = output.split_once("Ready after").unwrap();
@@ -282,6 +278,13 @@ async fn one_process_can_run_all_services() {
     check_malformed_requests_get_json(&shop, &ada).await;
     check_invalid_forms_change_nothing(&shop, &ada).await;
     goods::check_updates_keep_omitted_fields(&shop).await;
+
+    let staff = shop.log_in("staff", &shop.password("staff")).await;
+    grpc::check_pay(&shop, &ada, &staff).await;
+    staff::check_shipping(&shop, &staff, &ada).await;
+    staff::check_removal(&shop, &staff, &ada).await;
+    staff::check_other_double_clicks(&shop, &staff, &ada).await;
+    staff::check_invisible_characters(&shop, &staff).await;
     check_registration_survives_failed_login(&shop).await;
 }
 

@@ -7,11 +7,11 @@ use std::process::Command;
 use quorate_needs::Need;
 use serde_json::Value;
 
-use crate::shop::{SERVICE_INSTANCES, Shop, TIMEOUT, wait_until};
+use crate::shop::{SERVICE_INSTANCES, Shipping, Shop, TIMEOUT, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_id_traces_an_order_through_the_logs() {
-    let shop = Shop::start_with_flags(&["--log-format", "json"]).await;
+    let shop = Shop::start_with(Shipping::ByStaff, &["--log-format", "json"]).await;
     check_readme_example(&shop).await;
     check_declined_order_keeps_request_id(&shop).await;
 

@@ -7,7 +7,9 @@
 mod api;
 mod failures;
 mod goods;
+mod grpc;
 mod logs;
 mod pages;
 mod shop;
+mod staff;
 mod upgrade;

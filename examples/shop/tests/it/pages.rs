@@ -3,10 +3,12 @@
 //! `Browser::act` sends a WebDriver command to the element at an XPath. `fill` completes and
 //! submits the form that has the given heading, and `run` executes JavaScript.
 
+mod staff;
+
 use quorate_browser::{Browser, ENTER};
 use serde_json::json;
 
-use crate::shop::{ANONYMOUS, Shop, wait_until};
+use crate::shop::{ANONYMOUS, Shipping, Shop, wait_until};
 
 const WITH_SCRIPTS: bool = true;
 const WITHOUT_SCRIPTS: bool = false;
@@ -121,7 +123,7 @@ async fn forms_keep_input_and_scroll_position() {
     }
 
     // `--monolith` runs all services of the shop in one process.
-    let shop = Shop::start_with_flags(&["--monolith"]).await;
+    let shop = Shop::start_with(Shipping::Automatic, &["--monolith"]).await;
     shop.register_customer("ada").await;
     let browser = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     browser.go(&shop.url).await;

@@ -41,6 +41,13 @@ pub(crate) const SERVICE_INSTANCES: [&str; 13] = [
     "payments-2",
 ];
 
+/// Who ships the paid orders.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shipping {
+    Automatic,
+    ByStaff,
+}
+
 /// Waits until something is true.
 pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
     eventually_within(description, TIMEOUT, || async {
@@ -67,20 +74,25 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    /// Starts a shop, and waits until it has goods.
+    /// Starts a shop that ships automatically, and waits until it has goods.
     pub(crate) async fn start() -> Shop {
-        Shop::start_with_flags(&[]).await
+        Shop::start_with(Shipping::Automatic, &[]).await
     }
 
     /// Like [`Shop::start`], with more flags for the script.
-    pub(crate) async fn start_with_flags(flags: &[&str]) -> Shop {
+    pub(crate) async fn start_with(shipping: Shipping, flags: &[&str]) -> Shop {
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
-        Shop::start_in(tempfile::tempdir().unwrap(), port, flags).await
+        Shop::start_in(tempfile::tempdir().unwrap(), port, shipping, flags).await
     }
 
-    /// Like [`Shop::start_with_flags`], with a data directory and its base port.
-    pub(crate) async fn start_in(dir: TempDir, port: u16, flags: &[&str]) -> Shop {
+    /// Like [`Shop::start_with`], with a data directory and its base port.
+    pub(crate) async fn start_in(
+        dir: TempDir,
+        port: u16,
+        shipping: Shipping,
+        flags: &[&str],
+    ) -> Shop {
         // Builds the `quorate` binary into the directory of the `shop` binary.
         let quorate = programs::build_sibling(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
         let binaries = quorate.parent().unwrap();
@@ -98,10 +110,16 @@ impl Shop {
                 .chain(flags)
                 .map(|word| (*word).to_owned())
                 .collect(),
-            environment: vec![(
-                "EXAMPLE_BINARIES".to_owned(),
-                binaries.display().to_string(),
-            )],
+            environment: vec![
+                (
+                    "EXAMPLE_BINARIES".to_owned(),
+                    binaries.display().to_string(),
+                ),
+                (
+                    "AUTO_SHIP".to_owned(),
+                    (shipping == Shipping::Automatic).to_string(),
+                ),
+            ],
             ..Program::default()
         };
 
@@ -276,6 +294,47 @@ impl Shop {
             response.url().path().to_owned(),
             response.text().await.unwrap(),
         )
+    }
+
+    /// Orders one product through the API, and returns the ID of the order.
+    pub(crate) async fn place_order(
+        &self,
+        customer: &Customer,
+        product: &str,
+        quantity: u32,
+    ) -> String {
+        let order = customer.order_body(&[(product, quantity)]);
+        let (status, placed) = self.post("/orders", Some(customer), order).await.unwrap();
+        assert_eq!(status, 201, "{placed}");
+        placed["order_id"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns the order once it has this status.
+    pub(crate) async fn wait_for_status(
+        &self,
+        customer: &Customer,
+        id: &str,
+        status: &str,
+    ) -> Value {
+        let path = format!("/orders/{id}");
+        self.poll_until(&path, Some(customer), |order| order["status"] == status)
+            .await
+    }
+
+    /// Marks a customer's order as shipped, and returns the status of the response.
+    pub(crate) async fn ship(&self, staff: &Customer, customer: &Customer, id: &str) -> u16 {
+        let shipment = json!({"user_id": customer.id, "order_id": id});
+        let response = self.post("/staff/orders/ship", Some(staff), shipment).await;
+        response.unwrap().0
+    }
+
+    /// Runs the setup once more.
+    pub(crate) async fn run_setup(&self) {
+        let mut setup = tokio::process::Command::new(env!("CARGO_BIN_EXE_shop"));
+        setup.args(["setup", &format!("--store=127.0.0.1:{}", self.base_port)]);
+        setup.env("SECRETS", self.data_dir().join("secrets"));
+        let output = setup.kill_on_drop(true).output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 
     /// The data directory.

@@ -7,24 +7,34 @@
 
 use std::fs;
 
+use quorate_harness::eventually;
 use quorate_harness::fixtures::{demo, first_difference, read_json_lines, unpack_for_each_build};
 use serde_json::{Value, json};
 
-use crate::shop::{ANONYMOUS, Customer, Shop, wait_until};
+use crate::grpc;
+use crate::shop::{ANONYMOUS, Customer, Shipping, Shop, wait_until};
 
 async fn log_in(shop: &Shop, name: &str) -> Customer {
     shop.log_in(name, &format!("{name}-secret")).await
 }
 
-async fn wait_until_shipped(shop: &Shop, customer: &Customer, order_id: &str) -> Value {
-    let path = format!("/orders/{order_id}");
-    shop.poll_until(&path, Some(customer), |order| order["status"] == "shipped")
-        .await
+async fn ship_once_paid(shop: &Shop, customer: &Customer, order_id: &str) -> Value {
+    shop.wait_for_status(customer, order_id, "paid").await;
+    let staff = shop.log_in("staff", &shop.password("staff")).await;
+    // Shipping reads the address, for which the old data has no permission.
+    eventually("staff ship the order", || async {
+        match shop.ship(&staff, customer, order_id).await {
+            204 => Ok(()),
+            status => Err(status.to_string()),
+        }
+    })
+    .await;
+    shop.wait_for_status(customer, order_id, "shipped").await
 }
 
 /// Repeats each recorded request, and expects the recorded response. A recording has the path in
 /// `get` and the response in `answer`. One with a `username` lists that user's orders, of which the
-/// unfinished ones must now be shipped.
+/// unfinished ones are now shipped.
 async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
     for mut recording in recordings {
         let mut customer = None;
@@ -33,7 +43,7 @@ async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
             assert_eq!(recording["user_id"], logged_in.id);
             for order in recording["answer"].as_array_mut().unwrap() {
                 if order["status"] == "new" || order["status"] == "paid" {
-                    wait_until_shipped(shop, &logged_in, order["order_id"].as_str().unwrap()).await;
+                    ship_once_paid(shop, &logged_in, order["order_id"].as_str().unwrap()).await;
                     order["status"] = "shipped".into();
                 }
             }
@@ -105,7 +115,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
         .await;
     assert_eq!(bought.url().path(), format!("/my-orders/{order_id}"));
 
-    let order = wait_until_shipped(shop, &customer, order_id).await;
+    let order = ship_once_paid(shop, &customer, order_id).await;
     let lines = json!([{"product_id": "béret", "quantity": 1}, {"product_id": "silk-scarf", "quantity": 1}]);
     assert_eq!(first_difference(&lines, &order["products"]), None);
     shop.poll_until("/products/béret", ANONYMOUS, |item| item["quantity"] == 4)
@@ -141,6 +151,20 @@ async fn check_staff_can_change_a_price(shop: &Shop, password: &str) {
     .await;
 }
 
+/// The setup has granted the permissions and reserved the paths that the old data lacks.
+async fn check_address_and_grpc(shop: &Shop) {
+    let customer = log_in(shop, "customer-3").await;
+    let address = json!({"name": "C", "street": "1 Mill Lane", "city": "Leeds", "country": "UK"});
+    let saved = shop
+        .post("/profile/address", Some(&customer), address)
+        .await;
+    assert_eq!(saved.unwrap(), (204, Value::Null));
+    wait_until("payments answers", async || {
+        grpc::pay(shop, &customer, "paid").await == Ok(true)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shop_opens_data_of_earlier_releases() {
     for dir in unpack_for_each_build("shop") {
@@ -151,7 +175,7 @@ async fn shop_opens_data_of_earlier_releases() {
         // The nodes must get the ports that are recorded in their data.
         let (port, _port_lock) = demo::base_port(dir.path()).await;
         // `--monolith` runs one instance of each service, so one response proves that it is ready.
-        let shop = Shop::start_in(dir, port, &["--monolith"]).await;
+        let shop = Shop::start_in(dir, port, Shipping::ByStaff, &["--monolith"]).await;
         // The setup runs at every start, and must not undo what staff have changed.
         wait_until("the setup has ended", async || {
             shop.process_log("setup").contains("the shop is ready")
@@ -159,6 +183,7 @@ async fn shop_opens_data_of_earlier_releases() {
         .await;
 
         check_recorded_responses(&shop, recordings).await;
+        check_address_and_grpc(&shop).await;
         check_no_double_charge(&shop).await;
         check_old_session_and_cart(&shop, &cookies).await;
         check_staff_can_change_a_price(&shop, &password).await;
