@@ -11,10 +11,10 @@ ARG PREBUILT=
 LABEL quorate-builder=${PREBUILT:-source}
 WORKDIR /build
 COPY . .
-# `shop setup` writes the password of each service into a folder of its own, which is a volume.
+# `shop setup` and `library setup` write the password of each service into a folder of its own, which is a volume.
 RUN mkdir -p /out/bin /out/data /out/doc /out/secrets \
     && ln -s quorate /out/bin/kv-client \
-    && (cd /out/secrets && mkdir balancer storefront admin catalogue catalogue-admin accounts orders payments) \
+    && (cd /out/secrets && mkdir balancer storefront admin catalogue catalogue-admin accounts orders payments users books loans) \
     && if [ -n "$PREBUILT" ]; then cp quorate shop library /out/bin/; \
        else sh deploy/notices/generate quorate example-shop example-library >/out/doc/copyright \
             && cargo build --release --locked -p quorate -p example-shop -p example-library --bin quorate --bin shop --bin library \
