@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use kv_client::proto::authpb::{Permission, permission::Type};
 use kv_client::proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
 };
 use kv_client::{Client, Config, Credentials, Error, prefix_end};
 use kv_process::private;
@@ -52,16 +52,13 @@ impl Setup {
     /// # Errors
     /// If a password cannot be read or written, or the store does not answer.
     pub async fn begin(args: &Args, services: &'static [Rights]) -> anyhow::Result<Setup> {
-        let missing = "--secrets is missing: specify a folder for the passwords of the services";
-        let secrets = args.secrets.clone().context(missing)?;
+        let secrets = Setup::secrets_folder(args)?.to_owned();
         // The services and the balancer cannot start without their files.
-        for name in user_names(services) {
-            read_or_create_password(&secrets, name)?;
-        }
+        Setup::write_passwords(&secrets, services)?;
 
         let root = Credentials {
             name: "root".to_owned(),
-            password: read_or_create_password(&secrets, "root")?,
+            password: Setup::password(&secrets, "root")?,
         };
         let config = Config {
             credentials: Some(root),
@@ -80,15 +77,54 @@ impl Setup {
         })
     }
 
-    /// Reserves the paths, adds the users, and enables authentication.
+    /// The folder `--secrets`.
+    ///
+    /// # Errors
+    /// If the flag is missing.
+    pub fn secrets_folder(args: &Args) -> anyhow::Result<&Path> {
+        let missing = "--secrets is missing: specify a folder for the passwords of the services";
+        args.secrets.as_deref().context(missing)
+    }
+
+    /// Creates the passwords of the services, the balancer and `root`, unless they exist.
+    ///
+    /// # Errors
+    /// As [`Setup::password`].
+    pub fn write_passwords(secrets: &Path, services: &'static [Rights]) -> anyhow::Result<()> {
+        user_names(services).try_for_each(|name| Setup::password(secrets, name).map(drop))
+    }
+
+    /// The password of a user, from its file. The first call creates it.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    pub fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
+        let mut file = secrets.join(name);
+        if file.is_dir() {
+            // In containers, this is a volume that only this service can read.
+            file.push(name);
+        }
+
+        match read_password(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            // A file that cannot be read is not replaced: it may have the only copy of a password.
+            result => return result.with_context(|| format!("cannot read {}", file.display())),
+        }
+
+        // The write is atomic and durable, because a service with half a password is locked out.
+        let password = new_secret();
+        private::create_dir(secrets)
+            .and_then(|()| private::replace(&file, password.as_bytes()))
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        Ok(password)
+    }
+
+    /// Reserves the paths, grants the missing rights, adds the users, and enables authentication.
     ///
     /// # Errors
     /// Those of the store. Run the setup again.
     pub async fn finish(self) -> anyhow::Result<()> {
         self.reserve_paths().await?;
-        if self.is_auth_enabled {
-            return Ok(());
-        }
 
         for rights in self.services {
             // Instances announce their addresses to the balancers below this prefix.
@@ -98,6 +134,9 @@ impl Setup {
         }
         self.add_role("balancer", &["services/"], &[]).await?;
 
+        if self.is_auth_enabled {
+            return Ok(());
+        }
         for name in user_names(self.services) {
             self.add_user(name).await?;
         }
@@ -106,6 +145,7 @@ impl Setup {
     }
 
     /// Only `root` can write `services/NAME`: the rights of a service begin at `services/NAME/`.
+    /// One transaction keeps a path such as `/` from briefly covering those of other services.
     async fn reserve_paths(&self) -> Result<i64, Error> {
         let mut transaction = self.store.transaction();
         for Rights { service, paths, .. } in self.services {
@@ -115,12 +155,17 @@ impl Setup {
         transaction.commit().await
     }
 
+    /// Adds a role, or completes one that an earlier release has added.
     async fn add_role(&self, name: &str, reads: &[&str], writes: &[&str]) -> Result<(), Error> {
         let role = AuthRoleAddRequest {
             name: name.to_owned(),
         };
         ignore_already_exists(self.store.role_add(role).await)?;
 
+        let role = AuthRoleGetRequest {
+            role: name.to_owned(),
+        };
+        let granted = self.store.role_get(role).await?.perm;
         for (prefixes, kind) in [(reads, Type::Read), (writes, Type::Readwrite)] {
             for prefix in prefixes {
                 let permission = Permission {
@@ -128,7 +173,9 @@ impl Setup {
                     range_end: prefix_end(prefix.as_bytes()),
                     key: (*prefix).to_owned().into(),
                 };
-                self.store.role_grant_permission(name, permission).await?;
+                if !granted.contains(&permission) {
+                    self.store.role_grant_permission(name, permission).await?;
+                }
             }
         }
         Ok(())
@@ -138,7 +185,7 @@ impl Setup {
     async fn add_user(&self, name: &str) -> anyhow::Result<()> {
         let user = AuthUserAddRequest {
             name: name.to_owned(),
-            password: read_or_create_password(&self.secrets, name)?,
+            password: Setup::password(&self.secrets, name)?,
             ..AuthUserAddRequest::default()
         };
         ignore_already_exists(self.store.user_add(user).await)?;
@@ -157,32 +204,33 @@ fn user_names(services: &'static [Rights]) -> impl Iterator<Item = &'static str>
     services.chain(["balancer", "root"])
 }
 
-/// The password of a user, from its file. The first call creates it.
-fn read_or_create_password(secrets: &Path, name: &str) -> anyhow::Result<String> {
-    let mut file = secrets.join(name);
-    if file.is_dir() {
-        // In containers, this is a volume that only this service can read.
-        file.push(name);
-    }
-
-    match read_password(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        // A file that cannot be read is not replaced: it may have the only copy of a password.
-        result => return result.with_context(|| format!("cannot read {}", file.display())),
-    }
-
-    // The write is atomic and durable, because a service with half a password is locked out.
-    let password = new_secret();
-    private::create_dir(secrets)
-        .and_then(|()| private::replace(&file, password.as_bytes()))
-        .with_context(|| format!("cannot write {}", file.display()))?;
-    Ok(password)
-}
-
 /// Treats an existing user or role as success: an earlier, interrupted run has added it.
 fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
     match result {
         Err(Error::Rejected { message, .. }) if message.contains("already exists") => Ok(()),
         result => result.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("root");
+        // This is "s3" and a line break in UTF-16, with a byte order mark.
+        std::fs::write(&file, b"\xff\xfes\x003\0\r\0\n\0").unwrap();
+        assert_eq!(Setup::password(dir.path(), "root").unwrap(), "s3");
+
+        // A file that is not valid UTF-8 causes an error, and keeps its contents.
+        std::fs::write(&file, b"canary\xe9").unwrap();
+        let message = format!("{:#}", Setup::password(dir.path(), "root").unwrap_err());
+        assert!(
+            message.ends_with("/root: line 1 is not UTF-8: save the text as UTF-8"),
+            "{message}"
+        );
+        assert_eq!(std::fs::read(&file).unwrap(), b"canary\xe9");
     }
 }
