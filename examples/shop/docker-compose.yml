@@ -37,7 +37,7 @@ x-service: &service
     LISTEN: 0.0.0.0:3000
     SECRETS: /run/secrets
     AFTER_SETUP: "true"
-    AUTO_SHIP: ${AUTO_SHIP:-false}
+    MANUAL_SHIPPING: ${MANUAL_SHIPPING:-true}
     LOG_FORMAT: ${LOG_FORMAT:-text}
   depends_on: [setup]
 

@@ -54,9 +54,9 @@ pub(crate) struct Args {
         default_value = "http://127.0.0.1:3900"
     )]
     pub(crate) provider: String,
-    /// Ship paid orders after two seconds, instead of waiting for staff
-    #[arg(long, env = "AUTO_SHIP")]
-    pub(crate) auto_ship: bool,
+    /// Leave paid orders to staff, instead of shipping them after two seconds
+    #[arg(long, env = "MANUAL_SHIPPING")]
+    pub(crate) manual_shipping: bool,
 }
 
 /// Runs the service.
@@ -66,7 +66,7 @@ pub(crate) async fn run(mut service: Service, args: Args) -> anyhow::Result<()> 
         tasks: tasks(&service.store),
         store: service.store.clone(),
         host: service.host.clone(),
-        auto_ship: args.auto_ship,
+        manual_shipping: args.manual_shipping,
         verifier: Verifier::watch(&service),
         provider: Http::new(&args.provider, CHARGE_TIMEOUT),
         breaker: Mutex::new(Breaker::new(BreakerRules::default())),
@@ -92,7 +92,7 @@ struct Payments {
     statuses: Documents<Status>,
     tasks: Documents<QueuedTask>,
     host: String,
-    auto_ship: bool,
+    manual_shipping: bool,
     verifier: Verifier,
     provider: Http,
     /// A circuit breaker, which pauses the calls to a failing provider.
@@ -173,7 +173,7 @@ impl Payments {
 
     /// Whether the leader runs this task. The service `orders` returns goods to the stock.
     fn is_due(&self, task: Task) -> bool {
-        matches!(task, Task::Charge { .. }) || (task == Task::Ship && self.auto_ship)
+        matches!(task, Task::Charge { .. }) || (task == Task::Ship && !self.manual_shipping)
     }
 
     /// Runs one task as the leader, unless someone else does it first.

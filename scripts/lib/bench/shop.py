@@ -50,9 +50,8 @@ class Shop:
         processes = self._processes
         require_free(HOST, STORE_PORT, BALANCER_PORT, STATIC_PORT, HAPROXY_PORT, PLAIN_HAPROXY_PORT)
         flags = ["--data-dir", self._data, "--base-port", STORE_PORT]
-        example = processes.start(
-            "shop", ROOT / "scripts/example", "shop", *flags, EXAMPLE_BINARIES=str(self._binaries)
-        )
+        env = {"EXAMPLE_BINARIES": str(self._binaries), "MANUAL_SHIPPING": "false"}
+        example = processes.start("shop", ROOT / "scripts/example", "shop", *flags, **env)
         processes.cleanups.append(example.terminate)
 
         page = processes.folder / "page.html"

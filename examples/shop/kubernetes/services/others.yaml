@@ -80,5 +80,5 @@ spec:
   template:
     metadata: {labels: {app.kubernetes.io/component: payments}}
     spec:
-      containers: [{name: shop, args: [payments]}]
+      containers: [{name: shop, args: [payments, --manual-shipping]}]
       volumes: [{name: password, secret: {secretName: passwords, items: [{key: payments, path: payments}]}}]

@@ -116,8 +116,8 @@ impl Shop {
                     binaries.display().to_string(),
                 ),
                 (
-                    "AUTO_SHIP".to_owned(),
-                    (shipping == Shipping::Automatic).to_string(),
+                    "MANUAL_SHIPPING".to_owned(),
+                    (shipping == Shipping::ByStaff).to_string(),
                 ),
             ],
             ..Program::default()
