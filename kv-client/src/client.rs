@@ -18,8 +18,8 @@ use crate::endpoint::Endpoint;
 use crate::failover::{self, Timeouts};
 use crate::options::Options;
 use crate::password_file::PasswordFile;
+use crate::pending_releases::PendingReleases;
 use crate::pool::EndpointPool;
-use crate::session::PendingReleases;
 use crate::{Config, Error};
 
 /// How many connections to endpoints outside the configuration are kept, for calls like

@@ -136,8 +136,8 @@ impl Leadership {
 
 /// The successive leaders of an election, with the values that they publish.
 ///
-/// As in etcd, a time without a leader is not reported. [`Election::leader`](crate::Election::leader)
-/// says whether there is one now.
+/// As in etcd, a time without a leader is not reported.
+/// [`Election::leader`](crate::Election::leader) says whether there is one now.
 #[derive(Debug)]
 pub struct Observe {
     client: Client,

@@ -52,6 +52,7 @@ mod lock_queue;
 mod login;
 mod options;
 mod password_file;
+mod pending_releases;
 mod pool;
 mod quotas;
 mod range_stream;

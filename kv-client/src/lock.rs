@@ -7,7 +7,8 @@ use crate::lock_queue::{self, QueueEntry};
 use crate::{Client, Error, Lease};
 
 /// A lock that is held until it is unlocked or its lease ends. Prefer [`Mutex`](crate::Mutex):
-/// dropping a `Lock` does not release it, and it neither keeps its lease alive nor reports its loss.
+/// dropping a `Lock` does not release it, and it neither keeps its lease alive nor reports its
+/// loss.
 ///
 /// A process that was paused for longer than the TTL of its lease does not notice that it has lost
 /// the lock. Where that matters, pass [`Lock::revision`] to the protected resource, and let it
@@ -20,8 +21,8 @@ pub struct Lock {
 }
 
 impl Client {
-    /// Waits for the lock with this name and holds it under a lease. Prefer [`Client::mutex`], which
-    /// has neither of these pitfalls:
+    /// Waits for the lock with this name and holds it under a lease. Prefer [`Client::mutex`],
+    /// which has neither of these pitfalls:
     ///
     /// - If the future is dropped while it waits, its place in the queue is kept until the lease
     ///   ends.

@@ -85,7 +85,8 @@ impl Mutex {
         Mutex { ttl_s, ..self }
     }
 
-    /// Waits for the lock. Cancel-safe: a future that is dropped, as by a timeout, leaves the queue.
+    /// Waits for the lock. Cancel-safe: a future that is dropped, as by a timeout, leaves the
+    /// queue.
     ///
     /// # Errors
     /// After any error, the task neither holds the lock nor waits for it, and can try again.

@@ -4,8 +4,6 @@
 //! its way when its future is dropped. If the request arrives before the revocation, its key is
 //! deleted with the lease. If it arrives later, the server rejects it.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,37 +94,20 @@ impl Drop for Session {
 
         let (client, id) = (self.client.clone(), self.lease.id());
         let ttl = Duration::from_secs(self.ttl_s.max(1).unsigned_abs());
-        let pending = client.pending_releases();
-        pending.leases().insert(id, self.lock_name.clone());
+        client.pending_releases().add(id, self.lock_name.clone());
 
         self.runtime.spawn(async move {
             let timeout = ttl.saturating_mul(REVOCATION_TTLS);
             // Nothing renews the lease any more, so it also ends if this fails.
             let _ = tokio::time::timeout(timeout, revoke_until_answered(&client, id)).await;
-            client.pending_releases().leases().remove(&id);
+            client.pending_releases().remove(id);
         });
-    }
-}
-
-/// The leases that a client is revoking in the background, with the names of their locks.
-#[derive(Debug, Default)]
-pub(crate) struct PendingReleases(Mutex<HashMap<i64, Bytes>>);
-
-impl PendingReleases {
-    fn leases(&self) -> MutexGuard<'_, HashMap<i64, Bytes>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn of_lock(&self, lock_name: &[u8]) -> Vec<i64> {
-        let leases = self.leases();
-        let of_lock = leases.iter().filter(|(_, name)| name[..] == *lock_name);
-        of_lock.map(|(id, _)| *id).collect()
     }
 }
 
 /// Returns once no guard or attempt that this client has dropped is in the lock's queue any more.
 pub(crate) async fn finish_releases(client: &Client, lock_name: &[u8]) -> Result<(), Error> {
-    for id in client.pending_releases().of_lock(lock_name) {
+    for id in client.pending_releases().leases_of(lock_name) {
         match revoke(client, id).await {
             // The caller has not asked for this write, and has certainly not acquired the lock.
             Err(Error::OutcomeUnknown { message }) => return Err(Error::Timeout { message }),

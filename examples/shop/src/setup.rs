@@ -24,9 +24,9 @@ use crate::payments::grpc;
 use crate::rules::goods::{Product, Stock, product_id_from_name};
 use crate::rules::money::Cents;
 
-/// `shop/keys/` and `shop/private-keys/` hold the key pair that signs access tokens. Everything below
-/// a path is reserved too: otherwise any service could claim `/account/login` and get the customers'
-/// passwords.
+/// `shop/keys/` and `shop/private-keys/` hold the key pair that signs access tokens. Everything
+/// below a path is reserved too: otherwise any service could claim `/account/login` and get the
+/// customers' passwords.
 const SERVICES: &[Rights] = &[
     Rights {
         service: "storefront",

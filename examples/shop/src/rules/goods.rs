@@ -146,8 +146,8 @@ where
     match expected {
         // Staff did not edit the field.
         Some(expected) if expected == new => Ok(current),
-        // Staff edited the field, but it has also changed in the store. After a double click, it has
-        // changed to the same value.
+        // Staff edited the field, but it has also changed in the store. After a double click, it
+        // has changed to the same value.
         Some(expected) if expected != current && new != current => {
             let message = format!("it is {current} now: enter yours again");
             Err(Problem::conflict(field, message))
