@@ -3,7 +3,7 @@
 //! tokio reads this variable only if it is given no number, and panics on an invalid value. Every
 //! runtime is therefore given a number.
 
-use std::{env, ffi::OsStr, fmt, io, num::NonZero, thread};
+use std::{env, ffi::OsStr, fmt, io, num::NonZero, thread, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -17,6 +17,10 @@ const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 const THREADS_MAX: usize = 1024;
 /// The maximum number of characters of an invalid value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 40;
+/// A thread for blocking work ends when it has been idle for this long. The threads take turns, so
+/// with tokio's 10 s, the periodic work of an idle node would keep all those alive that its largest
+/// burst has started, each with megabytes in the allocator.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A value of `TOKIO_WORKER_THREADS` that cannot be used.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,6 +87,7 @@ pub fn runtime(worker_threads: Option<usize>) -> io::Result<Runtime> {
     }
 
     let mut builder = Builder::new_multi_thread();
+    builder.thread_keep_alive(IDLE_THREAD_LIFETIME);
     builder.worker_threads(threads).enable_all().build()
 }
 
