@@ -10,7 +10,7 @@ class Kind(Enum):
 
     MEMORY = ("KiB of memory", 0.1, 1024)
     DESCRIPTORS = ("descriptors", 0, 2)
-    # The pool for blocking work stays as large as the last burst has made it.
+    # The size of the pool for blocking work depends on what has run in the last second.
     THREADS = ("threads", 0.2, 0)
     SERIES = ("metric series", 0.02, 0)
     FILES = ("files", 0, 2)

@@ -34,6 +34,8 @@ WARM_UP_ELECTIONS = 6000
 WARM_UP_MEBIBYTES = 96
 REPLACEMENTS_PER_MONTH = 2
 KILL_DELAY_SECONDS_MAX = 0.2
+# A jump is not idle time, in which a real month lets threads end and the allocator return memory.
+IDLE_SECONDS = 3
 HEALTH_POLL_SECONDS = 0.2
 HEALTH_SECONDS_MAX = 60
 
@@ -72,7 +74,10 @@ def _run(args: argparse.Namespace, report: Report) -> None:
         drill = Drill(system, clock, Random(args.seed))
         drill.warm_up()
         try:
-            years = [drill.run_year(year) for year in range(1, args.years + 1)]
+            years = [
+                drill.run_year(year, is_compared=year in (EARLY_YEAR, args.years))
+                for year in range(1, args.years + 1)
+            ]
         finally:
             report.figures = {"months": _series_by_title(drill.samples)}
         report.summary = [drill.summary()]
@@ -102,11 +107,11 @@ class Drill:
             revision = leader.call("maintenance/status", {}).json()["header"]["revision"]
             self._system.run("compact", "--physical", revision)
 
-    def run_year(self, year: int) -> list[Sample]:
+    def run_year(self, year: int, *, is_compared: bool) -> list[Sample]:
         log_progress(f"year {year}")
         for month in range(1, MONTHS_PER_YEAR + 1):
             try:
-                self.samples.append(self._run_month())
+                self.samples.append(self._run_month(IDLE_SECONDS if is_compared else 0))
             except (Failure, Violation) as error:
                 raise Violation(f"in month {month} of year {year}, {error}") from None
         return self.samples[-MONTHS_PER_YEAR:]
@@ -119,11 +124,13 @@ class Drill:
             "repeated during faults"
         )
 
-    def _run_month(self) -> Sample:
+    def _run_month(self, idle_seconds: float) -> Sample:
         self._clock.jump(MONTH_SECONDS)
         self._wait_until_healthy()
 
-        sample = self._measure_requests() | self._measure_resources()
+        sample = self._measure_requests()
+        self._system.processes.sleep(idle_seconds)
+        sample |= self._measure_resources()
         with self._load.running_during_faults():
             sample |= self._inject_faults()
 

@@ -1,6 +1,7 @@
 """Measures what the servers use."""
 
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -10,6 +11,12 @@ from .growth import Kind, Sample
 from .health import series_of
 from .system import Server
 
+# As in etcd, these series appear with the first success or failure of each type of request, which
+# for a rare failure can be in any year. The types are a fixed list.
+REQUEST_TYPE_LABELS = re.compile(
+    r'(?<=^etcd_server_request_duration_seconds)(\w*\{)type="[A-Za-z]+",success="(?:true|false)"'
+)
+
 
 def of_server(name: str, server: Server) -> Sample:
     pid = server.process.pid
@@ -18,8 +25,13 @@ def of_server(name: str, server: Server) -> Sample:
         (name, Kind.MEMORY): proc_field(pid, "status", "RssAnon"),
         (name, Kind.DESCRIPTORS): len(os.listdir(f"/proc/{pid}/fd")),
         (name, Kind.THREADS): proc_field(pid, "status", "Threads"),
-        (name, Kind.SERIES): len(series_of(server.get("/metrics") or "")),
+        (name, Kind.SERIES): _count_series(server.get("/metrics") or ""),
     }
+
+
+def _count_series(metrics: str) -> int:
+    names = (series.rsplit(" ", 1)[0] for series in series_of(metrics))
+    return len({REQUEST_TYPE_LABELS.sub(r"\1", name) for name in names})
 
 
 def of_directory(name: str, directory: Path) -> Sample:
