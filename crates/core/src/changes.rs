@@ -91,12 +91,17 @@ impl MetadataStep {
             Some((key.clone(), Some(entry.to_bytes())))
         });
 
+        // The store keeps thousands of steps, and `collect` would allocate at least four entries
+        // for each, which `bytes` does not count.
+        let mut shared_entries = Vec::with_capacity(changes.len());
+        shared_entries.extend(entries);
+
         let request_ms = command.origin().map_or(0, |origin| origin.unix_ms);
         let step = MetadataStep {
             at,
             unix_ms: request_ms,
             is_complete: false,
-            entries: entries.collect(),
+            entries: shared_entries,
         };
         (!step.entries.is_empty()).then_some(step)
     }
@@ -466,6 +471,17 @@ mod tests {
             .map(|part| part.iter().map(|(at, _)| at.main).collect())
             .collect();
         assert_eq!(actual, [vec![2, 3, 3, 3], vec![4, 5]]);
+    }
+
+    #[test]
+    fn a_step_allocates_no_more_entries_than_it_has_changes() {
+        let change = MetadataChange {
+            key: MetadataKey::Lease(7).to_bytes(),
+            value: None,
+        };
+        let command = Command::Auth(crate::AuthCommand::Disable);
+        let step = MetadataStep::of(Position::default(), &command, &[change]).unwrap();
+        assert_eq!(step.entries.capacity(), 1);
     }
 
     #[test]
