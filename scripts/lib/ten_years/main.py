@@ -1,6 +1,7 @@
 """The months and years of scripts/chaos/ten-years."""
 
 import argparse
+import json
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -28,10 +29,14 @@ EARLY_YEAR = 2
 YEARS_MAX = 10
 ROUNDS_PER_MONTH = 60
 ELECTIONS_PER_MONTH = 12
-# Two limits cannot be scaled down, so the drill reaches them before the first year. A member
-# remembers 4,096 terms, and the log reuses its files of 16 MiB once it has filled a few.
+# Three limits cannot be scaled down, so the drill reaches them before the first year. A member
+# remembers 4,096 terms and 4 MiB of changes to leases, and the log reuses its files of 16 MiB once
+# it has filled a few.
 WARM_UP_ELECTIONS = 6000
+WARM_UP_LEASES = 16_000
 WARM_UP_MEBIBYTES = 96
+# The small quota allows only about 2,000 leases without keys.
+LEASES_AT_ONCE = 1000
 REPLACEMENTS_PER_MONTH = 2
 KILL_DELAY_SECONDS_MAX = 0.2
 # A jump is not idle time, in which a real month lets threads end and the allocator return memory.
@@ -97,8 +102,13 @@ class Drill:
         self._load = Load(system, random)
 
     def warm_up(self) -> None:
-        log_progress("filling the log and the list of terms")
+        log_progress("filling the list of terms, the journal of leases and the log")
         self._system.elect(WARM_UP_ELECTIONS)
+
+        grant_and_revoke = ["bench", "lease", f"--total={LEASES_AT_ONCE}", "--keepalives=0"]
+        for _ in range(WARM_UP_LEASES // LEASES_AT_ONCE):
+            if errors := json.loads(self._system.run(*grant_and_revoke, "-w", "json"))["errors"]:
+                raise Failure(f"cannot grant and revoke leases: {errors}")
 
         for _ in range(WARM_UP_MEBIBYTES):
             leader = self._system.cluster.leader()
