@@ -7,7 +7,7 @@
 //!
 //! The engine is the ordered key-value storage below the store. A record is a put or a deletion.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use kv_core::Revision;
 
 /// The version byte of an envelope. Readers reject any other.
@@ -169,11 +169,24 @@ pub(crate) fn seal(key: &[u8], payload: &[u8]) -> Bytes {
 
 /// Like [`seal`], with any layout.
 pub(crate) fn seal_with_layout(layout: Layout, key: &[u8], payload: &[u8]) -> Bytes {
-    let mut value = BytesMut::with_capacity(ENVELOPE_BYTES + payload.len());
-    value.put_u8(layout as u8);
-    value.put_u32_le(checksum(layout, key, payload));
-    value.put_slice(payload);
-    value.freeze()
+    seal_in_place(layout, key, payload.len(), |value| value.put_slice(payload))
+}
+
+/// Like [`seal_with_layout`], for a payload of about `payload_bytes` that `put_payload` appends.
+pub(crate) fn seal_in_place(
+    layout: Layout,
+    key: &[u8],
+    payload_bytes: usize,
+    put_payload: impl FnOnce(&mut Vec<u8>),
+) -> Bytes {
+    let mut value = Vec::with_capacity(ENVELOPE_BYTES + payload_bytes);
+    value.resize(ENVELOPE_BYTES, 0);
+    put_payload(&mut value);
+
+    let (mut envelope, payload) = value.split_at_mut(ENVELOPE_BYTES);
+    envelope.put_u8(layout as u8);
+    envelope.put_u32_le(checksum(layout, key, payload));
+    value.into()
 }
 
 /// Verifies the envelope of a value found under `key`, and returns its payload.

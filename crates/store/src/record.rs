@@ -12,6 +12,18 @@ const DELETE_TAG: u8 = 2;
 /// Appends the encoding of `record`. The modification revision is left out, because the record is
 /// stored under it.
 pub(crate) fn encode(revision: Revision, record: &Record, out: &mut Vec<u8>) {
+    if let Some(value) = encode_head(revision, record, out) {
+        out.put_slice(value);
+    }
+}
+
+/// Like [`encode`], but returns the value of a put, with which the encoding ends, instead of
+/// copying it.
+pub(crate) fn encode_head<'a>(
+    revision: Revision,
+    record: &'a Record,
+    out: &mut Vec<u8>,
+) -> Option<&'a Bytes> {
     match record {
         Record::Put(kv) => {
             assert_eq!(
@@ -25,11 +37,12 @@ pub(crate) fn encode(revision: Revision, record: &Record, out: &mut Vec<u8>) {
             for number in [kv.create_revision, kv.version, kv.lease] {
                 put_varint(out, number.cast_unsigned());
             }
-            out.put_slice(&kv.value);
+            Some(&kv.value)
         }
         Record::Delete { key } => {
             out.put_u8(DELETE_TAG);
             out.put_slice(key);
+            None
         }
     }
 }

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kv_core::{Record, Revision};
 
 use super::{
     BlockDraft,
-    frame::{Frame, put_entry},
+    frame::{Frame, put_entry_header},
 };
 use crate::{
     codec::Layout,
@@ -32,6 +33,9 @@ pub(crate) struct BlockBuilder {
     frame_start: Option<Revision>,
     /// The entries of the open frame.
     frame_entries: Vec<u8>,
+    /// The value with which the open frame ends, if it is larger than [`FRAME_BYTES_MAX`]. It is
+    /// copied into `frame_entries` only for compression.
+    large_value: Bytes,
     /// A reusable buffer for encoding one record.
     scratch: Vec<u8>,
 }
@@ -49,6 +53,7 @@ impl BlockBuilder {
             open_block: None,
             frame_start: None,
             frame_entries: Vec::new(),
+            large_value: Bytes::new(),
             scratch: Vec::new(),
         }
     }
@@ -65,11 +70,17 @@ impl BlockBuilder {
 
     /// Adds a record. Returns the open block if that is full.
     pub(crate) fn push(&mut self, revision: Revision, record: &Record) -> Option<BlockDraft> {
-        let mut encoded = std::mem::take(&mut self.scratch);
-        encoded.clear();
-        record::encode(revision, record, &mut encoded);
-        let full_block = self.push_encoded(revision, &encoded);
-        self.scratch = encoded;
+        self.scratch.clear();
+        let value = record::encode_head(revision, record, &mut self.scratch);
+        let record_bytes = self.scratch.len() + value.map_or(0, Bytes::len);
+
+        let full_block = self.begin_entry(revision, record_bytes);
+        self.frame_entries.extend_from_slice(&self.scratch);
+        match value {
+            Some(value) if value.len() > FRAME_BYTES_MAX => self.large_value = value.clone(),
+            Some(value) => self.frame_entries.extend_from_slice(value),
+            None => {}
+        }
         full_block
     }
 
@@ -79,20 +90,33 @@ impl BlockBuilder {
         revision: Revision,
         encoded: &[u8],
     ) -> Option<BlockDraft> {
-        let is_frame_full = self.frame_entries.len() + encoded.len() > FRAME_BYTES_MAX;
+        let full_block = self.begin_entry(revision, encoded.len());
+        self.frame_entries.extend_from_slice(encoded);
+        full_block
+    }
+
+    /// Writes the header of an entry, into a new frame if the record does not fit into the open
+    /// one. Returns the open block if that is full.
+    fn begin_entry(&mut self, revision: Revision, record_bytes: usize) -> Option<BlockDraft> {
+        let is_frame_full = self.frame_bytes() + record_bytes > FRAME_BYTES_MAX;
         let full_block = if is_frame_full {
             self.finish_frame()
         } else {
             None
         };
 
-        put_entry(
+        put_entry_header(
             *self.frame_start.get_or_insert(revision),
             revision,
-            encoded,
+            record_bytes,
             &mut self.frame_entries,
         );
         full_block
+    }
+
+    /// The size of the open frame before compression.
+    fn frame_bytes(&self) -> usize {
+        self.frame_entries.len() + self.large_value.len()
     }
 
     /// Adds a frame that is already compressed, which needs [`Layout::Frames`]. Returns the blocks
@@ -115,8 +139,18 @@ impl BlockBuilder {
     fn finish_frame(&mut self) -> Option<BlockDraft> {
         let first_revision = self.frame_start.take()?;
         let layout = self.layout();
-        let compressor = (layout == Layout::Frames).then_some(&mut self.compressor);
-        let frame = Frame::new(first_revision, &self.frame_entries, compressor);
+        let is_left_uncompressed = layout == Layout::Frames
+            && !self.large_value.is_empty()
+            && self.compressor.skip_unread(self.frame_bytes());
+
+        let value = std::mem::take(&mut self.large_value);
+        let frame = if is_left_uncompressed {
+            Frame::with_shared_value(first_revision, &self.frame_entries, value)
+        } else {
+            self.frame_entries.extend_from_slice(&value);
+            let compressor = (layout == Layout::Frames).then_some(&mut self.compressor);
+            Frame::new(first_revision, &self.frame_entries, compressor)
+        };
         self.frame_entries.clear();
         self.add_frame(frame, layout)
     }

@@ -39,7 +39,7 @@ impl BlockDraft {
     }
 
     fn stored_bytes(&self) -> usize {
-        self.frames.iter().map(|frame| frame.stored.len()).sum()
+        self.frames.iter().map(Frame::stored_bytes).sum()
     }
 
     fn plain_bytes(&self) -> usize {
@@ -147,11 +147,11 @@ impl BlockDraft {
             (Layout::Plain, _) => unreachable!("a block of format 3 is one plain frame"),
             (Layout::Frames, frames) => {
                 let capacity = self.stored_bytes() + FRAME_HEADER_BYTES_ESTIMATE * frames.len();
-                let mut payload = Vec::with_capacity(capacity);
-                for frame in frames {
-                    frame.encode(self.first_revision, &mut payload);
-                }
-                codec::seal_with_layout(Layout::Frames, &key, &payload)
+                codec::seal_in_place(Layout::Frames, &key, capacity, |payload| {
+                    for frame in frames {
+                        frame.encode(self.first_revision, payload);
+                    }
+                })
             }
         };
         (key, value)

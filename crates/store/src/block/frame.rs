@@ -33,6 +33,9 @@ pub(crate) struct Frame {
     pub(super) plain_bytes: usize,
     /// The entries, compressed as `coding` says.
     pub(super) stored: Bytes,
+    /// The rest of `stored`, which shares the memory of a log entry. Empty unless the frame comes
+    /// from [`Frame::with_shared_value`].
+    shared_value: Bytes,
 }
 
 /// A [`Frame`] that borrows its bytes, which avoids the cost of reference counting.
@@ -86,6 +89,7 @@ impl<'a> FrameView<'a> {
             coding: self.coding,
             plain_bytes: self.plain_bytes,
             stored: payload.slice_ref(self.stored),
+            shared_value: Bytes::new(),
         }
     }
 }
@@ -113,7 +117,25 @@ impl Frame {
             coding,
             plain_bytes: entries.len(),
             stored,
+            shared_value: Bytes::new(),
         }
+    }
+
+    /// An uncompressed frame of one entry, which consists of `head` and `value`. The value is not
+    /// copied until the frame is encoded.
+    pub(super) fn with_shared_value(revision: Revision, head: &[u8], value: Bytes) -> Frame {
+        Frame {
+            first_revision: revision,
+            has_single_record: true,
+            coding: Coding::Plain,
+            plain_bytes: head.len() + value.len(),
+            stored: Bytes::copy_from_slice(head),
+            shared_value: value,
+        }
+    }
+
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.stored.len() + self.shared_value.len()
     }
 
     /// Appends the frame to the payload of the block at `block_revision`.
@@ -124,8 +146,9 @@ impl Frame {
             self.coding.to_number() << 1 | u64::from(self.has_single_record),
         );
         put_varint(payload, self.plain_bytes as u64);
-        put_varint(payload, self.stored.len() as u64);
+        put_varint(payload, self.stored_bytes() as u64);
         payload.extend_from_slice(&self.stored);
+        payload.extend_from_slice(&self.shared_value);
     }
 
     /// The revisions of its records, at least one.
@@ -142,6 +165,10 @@ impl Frame {
     }
 
     pub(crate) fn decompress(&self, dictionaries: &Dictionaries) -> Result<FrameEntries, Damage> {
+        assert!(
+            self.shared_value.is_empty(),
+            "a new frame is written before it is read"
+        );
         Ok(FrameEntries {
             first_revision: self.first_revision,
             bytes: dictionaries.decompress(self.coding, &self.stored, self.plain_bytes)?,
@@ -188,9 +215,19 @@ pub(super) fn put_entry(
     encoded: &[u8],
     entries: &mut Vec<u8>,
 ) {
-    put_revision(first_revision, revision, entries);
-    put_varint(entries, encoded.len() as u64);
+    put_entry_header(first_revision, revision, encoded.len(), entries);
     entries.extend_from_slice(encoded);
+}
+
+/// Appends what precedes a record of this length in an entry.
+pub(super) fn put_entry_header(
+    first_revision: Revision,
+    revision: Revision,
+    record_bytes: usize,
+    entries: &mut Vec<u8>,
+) {
+    put_revision(first_revision, revision, entries);
+    put_varint(entries, record_bytes as u64);
 }
 
 /// Reverses [`put_entry`].

@@ -85,6 +85,49 @@ fn record_counts(blocks: &[Block]) -> Vec<usize> {
         .collect()
 }
 
+/// Bytes that do not shrink.
+fn noise(length: usize) -> Vec<u8> {
+    let mut state = length as u64 | 1;
+    let next_byte = || {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        state as u8
+    };
+    std::iter::repeat_with(next_byte).take(length).collect()
+}
+
+#[test]
+fn large_values_are_stored_alike_whether_or_not_they_are_copied_first() {
+    // Enough values that do not shrink for the compressor to skip some, between other kinds.
+    let records: Vec<_> = (2..100)
+        .map(|main| {
+            let value = match main % 16 {
+                0 => vec![7; 70_000],
+                1 | 2 => noise(100),
+                3 => noise(5_000),
+                _ => noise(40_000 + main as usize),
+            };
+            put_record(main, 0, value)
+        })
+        .collect();
+
+    for is_current_format in [FORMAT_3, CURRENT_FORMAT] {
+        let [mut sharing, mut copying] = [is_current_format; 2].map(new_builder);
+        for (revision, record) in &records {
+            let mut encoded = Vec::new();
+            crate::record::encode(*revision, record, &mut encoded);
+            assert_eq!(
+                sharing.push(*revision, record).map(|draft| draft.encode()),
+                (copying.push_encoded(*revision, &encoded)).map(|draft| draft.encode()),
+            );
+        }
+
+        let blocks = build_blocks(&mut new_builder(is_current_format), &records);
+        assert_eq!(read_records(&blocks), records);
+    }
+}
+
 fn arbitrary_history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
     let value = prop_oneof![
         prop::collection::vec(any::<u8>(), 0..300),

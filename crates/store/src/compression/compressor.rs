@@ -102,6 +102,16 @@ impl Compressor {
         (Coding::Plain, Bytes::copy_from_slice(plain))
     }
 
+    /// Whether [`Compressor::compress_records`] would not even read an input of this size. It then
+    /// counts as skipped, and the caller stores it as it is.
+    pub(crate) fn skip_unread(&mut self, plain_bytes: usize) -> bool {
+        let is_skipped = plain_bytes > DICTIONARY_BYTES_MAX && self.inputs_to_skip > 0;
+        if is_skipped {
+            self.inputs_to_skip -= 1;
+        }
+        is_skipped
+    }
+
     /// `None` if the input does not shrink, or is skipped because many before it did not.
     fn compress_or_skip(&mut self, plain: &[u8]) -> Option<(Coding, Bytes)> {
         if let Some(remaining) = self.inputs_to_skip.checked_sub(1) {
