@@ -459,7 +459,7 @@ impl Writer {
             callback(Ok(()));
         }
 
-        match self.run_maintenance(shared) {
+        match self.run_maintenance(shared, progress.batch.bytes) {
             Ok(()) => Driven::Worked,
             Err(error) => self.fail(shared, &error),
         }

@@ -21,14 +21,23 @@ use crate::watermark::{Watermark, WatermarkWriter};
 /// How much of a segment is filled with zeros at once. The next sync has to wait for this write, so
 /// it must be small.
 const ZERO_FILL_BYTES: u32 = 256 << 10;
+/// No zeros follow a batch of this size. Each such batch would need new ones, so its sync would
+/// wait for the journal anyway.
+const LARGE_BATCH_BYTES: usize = ZERO_FILL_BYTES as usize / 2;
 
 impl Writer {
     /// Runs the maintenance after a batch. The durability mark is skipped if requests are waiting,
     /// because the records of the next batch prove the same.
-    pub(super) fn run_maintenance(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
+    pub(super) fn run_maintenance(
+        &mut self,
+        shared: &Mutex<SharedState>,
+        batch_bytes: usize,
+    ) -> std::io::Result<()> {
         self.remove_purged_segments(shared)?;
         self.allocate_ahead(shared)?;
-        self.zero_fill_ahead();
+        if batch_bytes < LARGE_BATCH_BYTES {
+            self.zero_fill_ahead();
+        }
         self.write_watermark_if_due();
 
         if shared.lock().has_work() {
