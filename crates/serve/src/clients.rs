@@ -83,6 +83,8 @@ pub(crate) struct Connection {
     is_established: AtomicBool,
     /// Whether the port has stopped, so that the next response is the connection's last.
     is_closing: AtomicBool,
+    /// Whether the client has sent a request whose response is followed by a shutdown at once.
+    has_final_request: AtomicBool,
     requests: AtomicUsize,
 }
 
@@ -203,6 +205,7 @@ impl Clients {
             reservation,
             is_established: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            has_final_request: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
         }))
     }
@@ -324,6 +327,16 @@ impl Connection {
     /// Makes the next response the connection's last.
     pub(crate) fn mark_closing(&self) {
         self.is_closing.store(true, Relaxed);
+    }
+
+    /// Records that the response to the current request is followed by a shutdown at once.
+    pub(crate) fn mark_final_request(&self) {
+        self.has_final_request.store(true, Relaxed);
+    }
+
+    /// Whether the response to the final request is complete, apart from what is still buffered.
+    pub(crate) fn is_about_to_shut_down(&self) -> bool {
+        self.has_final_request.load(Relaxed) && !self.has_requests()
     }
 
     /// Whether several requests are in progress, whose responses may be ready soon.

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     authority::{AuthorityRewriter, PAYLOAD_BYTES_MAX},
     clients::{Clients, Connection, RequestGuard, STREAMS_MAX},
+    last_packet::is_followed_by_shutdown,
     linger::{LentStream, discard_input, lend_until_dropped, linger},
     response::{BoxBody, BoxError, ResponseBody, too_many_requests},
     response_abort::StreamExecutor,
@@ -106,6 +107,10 @@ impl HttpServer<'_> {
         let service_upgrade = upgrade.clone();
         let service_connection = Arc::clone(&connection);
         let service = service_fn(move |request| {
+            if is_followed_by_shutdown(&request) {
+                service_connection.mark_final_request();
+            }
+
             let upgrade = service_upgrade.clone();
             let finish = move |mut response, guard| {
                 announce_close_if_last(&mut response, &guard);

@@ -21,6 +21,7 @@ mod descriptors;
 mod fair_pool;
 mod frames;
 mod http_server;
+mod last_packet;
 mod linger;
 mod listener;
 mod metric_table;
@@ -55,6 +56,7 @@ pub use clients::{Clients, client_of};
 pub use descriptors::raise_open_files;
 pub use fair_pool::{Place, Room};
 use http_server::{BoxService, HttpServer};
+use last_packet::PlainStream;
 // `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use response::{BoxBody, BoxError};
@@ -270,7 +272,7 @@ impl Port {
         make_service: ServiceFactory,
     ) {
         let serve = async {
-            match self.handshake(stream, address).await? {
+            match self.handshake(stream, address, Some(&connection)).await? {
                 Some((stream, sender)) => {
                     self.http_server()
                         .serve(stream, connection.clone(), make_service(sender))
@@ -304,8 +306,9 @@ impl Port {
         permit: OwnedSemaphorePermit,
         make_service: ServiceFactory,
     ) {
-        let handshake =
-            tokio::time::timeout(overflow::STEP_TIMEOUT, self.handshake(stream, address));
+        let connection = None;
+        let handshake = self.handshake(stream, address, connection);
+        let handshake = tokio::time::timeout(overflow::STEP_TIMEOUT, handshake);
         let Ok(Ok(Some((stream, sender)))) = handshake.await else {
             return;
         };
@@ -352,10 +355,12 @@ impl Port {
     }
 
     /// Sets up TLS if the connection uses it. `None` if that fails, or the port stops.
+    /// `connection` is `None` above the limit for connections.
     async fn handshake(
         &self,
         stream: TcpStream,
         address: SocketAddr,
+        connection: Option<&Arc<Connection>>,
     ) -> io::Result<Option<(AnyStream, Sender)>> {
         let grace = self.stop_grace();
         let tls = match &self.security {
@@ -376,7 +381,14 @@ impl Port {
             certificate: None,
         };
         let Some(tls) = tls else {
-            return Ok(Some((Box::new(stream), sender)));
+            let stream: AnyStream = match connection {
+                Some(connection) => Box::new(PlainStream {
+                    socket: stream,
+                    connection: Arc::clone(connection),
+                }),
+                None => Box::new(stream),
+            };
+            return Ok(Some((stream, sender)));
         };
 
         // Boxed, because every connection would otherwise keep room for this future.

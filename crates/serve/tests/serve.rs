@@ -26,6 +26,8 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flow-control window of requests.
 const WINDOW_BYTES: u32 = 64 << 10;
+/// More than the buffers of a socket hold.
+const LARGE_BYTES: usize = 16 << 20;
 
 // Values for the `end_of_stream` argument of h2's methods.
 const END_OF_STREAM: bool = true;
@@ -34,8 +36,8 @@ const MORE_DATA_FOLLOWS: bool = false;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// `/echo` returns the size of the request, `/hold` never ends and reads nothing, `/metadata`
-/// returns the length of the header `x-long`, `/upgrade` switches to a protocol that sends
-/// everything back.
+/// returns the length of the header `x-long`, `/large` returns [`LARGE_BYTES`], `/upgrade` switches
+/// to a protocol that sends everything back.
 async fn handle_request(request: Request<Incoming>) -> Response<Body> {
     let length = match request.uri().path() {
         "/hold" => {
@@ -53,6 +55,7 @@ async fn handle_request(request: Request<Incoming>) -> Response<Body> {
             let response = Response::builder().status(101).extension(echo);
             return response.body(Body::default()).unwrap();
         }
+        "/large" => return Response::new(Full::from(vec![b'x'; LARGE_BYTES]).boxed_unsync()),
         "/metadata" => request.headers()["x-long"].len(),
         _ => request
             .into_body()
@@ -465,6 +468,25 @@ async fn a_client_can_finish_sending_a_request_that_was_answered_early() {
     // A closed socket would answer the first part with a reset.
     for _ in 0..3 {
         stream.write_all(b"part").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_last_response_of_a_connection_arrives_whole() {
+    let address = start_server(&Clients::new(100, 100)).await;
+    for (head, body) in [
+        ("GET /echo HTTP/1.1\r\nconnection: close", "0".to_owned()),
+        ("GET /echo HTTP/1.0", "0".to_owned()),
+        ("GET /large HTTP/1.0", "x".repeat(LARGE_BYTES)),
+    ] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = format!("{head}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+
+        let mut response = String::new();
+        let read = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut response));
+        read.await.expect("the end of the connection").unwrap();
+        assert!(response.ends_with(&format!("\r\n\r\n{body}")), "{head}");
     }
 }
 
