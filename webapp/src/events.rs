@@ -16,17 +16,17 @@
 
 use crate::app::App;
 use crate::list::read_version;
-use crate::live::{FeedConnection, FeedItem, NameBatch};
+use crate::live::{EventChunk, FeedConnection, FeedItem, NameBatch};
 use crate::pages;
 use crate::problem::Problem;
 use crate::urls::parse_fields;
 use crate::visit::Visit;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, Stream, StreamExt};
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout_at};
@@ -41,8 +41,8 @@ const KEEP_ALIVE_COMMENT: &str = ":\n\n";
 /// connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// No further event is added to a chunk of this size, which bounds the memory of a client that does
-/// not read.
-const CHUNK_BYTES: usize = 32 << 10;
+/// not read. The names of one wake-up usually fit, and so need one write here and in the balancer.
+const CHUNK_BYTES: usize = 60 << 10;
 
 const HEADERS: [(&str, &str); 3] = [
     ("content-type", "text/event-stream"),
@@ -71,7 +71,7 @@ pub(crate) async fn stream_events(visit: Visit, request: Request) -> Response {
         _permit: permit,
     };
 
-    let chunks = stream::iter([GREETING.to_owned()]).chain(subscriber.into_stream());
+    let chunks = stream::iter([Bytes::from(GREETING)]).chain(subscriber.into_stream());
     (HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response()
 }
 
@@ -90,7 +90,7 @@ struct EventSubscriber {
 }
 
 impl EventSubscriber {
-    fn into_stream(self) -> impl Stream<Item = String> + Send {
+    fn into_stream(self) -> impl Stream<Item = Bytes> + Send {
         stream::unfold(self, |mut subscriber| async {
             let chunk = subscriber.next_chunk().await?;
             Some((chunk, subscriber))
@@ -98,28 +98,38 @@ impl EventSubscriber {
     }
 
     /// Waits for events, or for the time of a keep-alive comment. `None` at the end of the stream.
-    async fn next_chunk(&mut self) -> Option<String> {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        if self.is_finished {
+            return None;
+        }
+
         let keep_alive_at = Instant::now() + KEEP_ALIVE_INTERVAL;
         loop {
             // Mark the current state as seen before reading the feed, so that any later change
             // ends the wait below.
             self.feed_changes.mark_unchanged();
-            if !self.is_finished && self.is_revision_lost().await {
+            if self.is_revision_lost().await {
                 self.is_finished = true;
-                return Some(MISSED_EVENT.to_owned());
+                return Some(MISSED_EVENT.into());
             }
 
-            let events = self.take_available_events();
-            if !events.is_empty() {
-                return Some(events);
-            }
-            if self.is_finished {
-                return None;
+            match self.app.name_feed.next_due_item_after(self.last_revision) {
+                FeedItem::Batch(batch) => {
+                    let chunk = shared_chunk(&self.app, batch);
+                    self.last_revision = chunk.last_revision;
+                    return Some(chunk.events);
+                }
+                FeedItem::Pending => {}
+                FeedItem::Missed => {
+                    self.is_finished = true;
+                    return Some(MISSED_EVENT.into());
+                }
+                FeedItem::Closed => return None,
             }
 
             match timeout_at(keep_alive_at, self.feed_changes.changed()).await {
                 Ok(changed) => changed.ok()?,
-                Err(_) => return Some(KEEP_ALIVE_COMMENT.to_owned()),
+                Err(_) => return Some(KEEP_ALIVE_COMMENT.into()),
             }
         }
     }
@@ -139,24 +149,34 @@ impl EventSubscriber {
         let version = app.store_version.get(|_| read_version(&app.registry)).await;
         version.is_ok_and(|version| version.revision() < self.last_revision)
     }
+}
 
-    fn take_available_events(&mut self) -> String {
-        let mut events = String::new();
-        while !self.is_finished && events.len() < CHUNK_BYTES {
-            match self.app.name_feed.next_item_after(self.last_revision) {
-                FeedItem::Batch(batch) => {
-                    self.last_revision = batch.revision;
-                    events.push_str(batch.event.get_or_init(|| names_event(&self.app, &batch)));
-                }
-                FeedItem::Pending => break,
-                FeedItem::Missed => {
-                    self.is_finished = true;
-                    events.push_str(MISSED_EVENT);
-                }
-                FeedItem::Closed => self.is_finished = true,
-            }
+/// The events from this batch on. Clients that have kept up ask for the same chunk one after
+/// another, so only the first one assembles it.
+fn shared_chunk(app: &App, first_batch: Arc<NameBatch>) -> EventChunk {
+    let last_chunk = app.name_feed.last_chunk.lock();
+    let mut last_chunk = last_chunk.unwrap_or_else(PoisonError::into_inner);
+    last_chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.first_batch, &first_batch));
+    last_chunk
+        .get_or_insert_with(|| assemble_chunk(app, first_batch))
+        .clone()
+}
+
+fn assemble_chunk(app: &App, first_batch: Arc<NameBatch>) -> EventChunk {
+    let mut events = String::new();
+    let mut batch = Arc::clone(&first_batch);
+    loop {
+        events.push_str(batch.event.get_or_init(|| names_event(app, &batch)));
+        match app.name_feed.next_due_item_after(batch.revision) {
+            FeedItem::Batch(next) if events.len() < CHUNK_BYTES => batch = next,
+            _ => break,
         }
-        events
+    }
+
+    EventChunk {
+        first_batch,
+        last_revision: batch.revision,
+        events: events.into(),
     }
 }
 

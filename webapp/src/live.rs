@@ -7,7 +7,8 @@
 //! queues for listeners: a slow one just asks later.
 //!
 //! Waking a listener costs a write in the web app and another in the balancer. While names arrive
-//! in quick succession, listeners are therefore woken only once per [`WAKE_INTERVAL`].
+//! in quick succession, listeners are therefore woken only once per [`WAKE_INTERVAL`]. All then
+//! read up to the same revision, so that they can share one chunk of events.
 //!
 //! Any other change to the names, such as a deletion or a block, makes listeners read the list
 //! again. Only the store knows which name moves up to fill a page.
@@ -17,6 +18,7 @@
 
 use crate::list::read_version;
 use crate::registry::Registry;
+use axum::body::Bytes;
 use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
 use kv_names::internals::{BLOCKED, BY_NAME, Entry, StoredEntry};
 use kv_proto::etcdserverpb::WatchCreateRequest;
@@ -51,6 +53,15 @@ pub(crate) struct NameBatch {
     pub entries: Vec<Entry>,
     /// The server-sent event with these names. The first listener renders it for all.
     pub event: OnceLock<String>,
+}
+
+/// The events of consecutive batches.
+#[derive(Clone)]
+pub(crate) struct EventChunk {
+    /// Identifies the chunk. A revision could not, because a restored store reuses revisions.
+    pub first_batch: Arc<NameBatch>,
+    pub last_revision: i64,
+    pub events: Bytes,
 }
 
 /// The names after a revision.
@@ -90,6 +101,8 @@ pub struct Names {
     /// Signals each change of `state` to [`Names::wake_after_changes`].
     has_changed: Notify,
     wake_ups: watch::Sender<()>,
+    /// The chunk that a listener has assembled last.
+    pub(crate) last_chunk: Mutex<Option<EventChunk>>,
     listener_permits: Arc<Semaphore>,
 }
 
@@ -100,6 +113,8 @@ struct FeedState {
     connection: FeedConnection,
     recent_batches: VecDeque<Arc<NameBatch>>,
     revisions_since_wake_up: usize,
+    /// The newest revision with names at the time of the last wake-up.
+    woken_revision: i64,
     is_closed: bool,
 }
 
@@ -109,6 +124,7 @@ impl Default for Names {
             state: Mutex::default(),
             has_changed: Notify::new(),
             wake_ups: watch::Sender::new(()),
+            last_chunk: Mutex::default(),
             listener_permits: Arc::new(Semaphore::new(LISTENERS_MAX)),
         }
     }
@@ -149,7 +165,10 @@ impl Names {
     }
 
     fn wake_listeners(&self) {
-        self.lock_state().revisions_since_wake_up = 0;
+        let mut state = self.lock_state();
+        state.revisions_since_wake_up = 0;
+        state.woken_revision = state.recent_batches.back().map_or(0, |last| last.revision);
+        drop(state);
         self.wake_ups.send_replace(());
     }
 
@@ -233,7 +252,7 @@ impl Names {
     }
 
     /// Returns the names that follow a revision.
-    pub(crate) fn next_item_after(&self, after: i64) -> FeedItem {
+    fn next_item_after(&self, after: i64) -> FeedItem {
         let state = self.lock_state();
         match state.start_revision {
             _ if state.is_closed => FeedItem::Closed,
@@ -251,7 +270,17 @@ impl Names {
         }
     }
 
-    /// Signals that the result of [`Names::next_item_after`] may have changed. Subscribe before
+    /// Like [`Names::next_item_after`], but a batch is pending until a wake-up has covered it.
+    pub(crate) fn next_due_item_after(&self, after: i64) -> FeedItem {
+        match self.next_item_after(after) {
+            FeedItem::Batch(batch) if batch.revision > self.lock_state().woken_revision => {
+                FeedItem::Pending
+            }
+            item => item,
+        }
+    }
+
+    /// Signals that the result of [`Names::next_due_item_after`] may have changed. Subscribe before
     /// calling that.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.wake_ups.subscribe()
@@ -464,6 +493,20 @@ mod tests {
 
         sleep(10 * WAKE_INTERVAL).await;
         assert!(!wake_ups.has_changed().unwrap());
+    }
+
+    #[test]
+    fn names_are_due_only_after_a_wake_up() {
+        let names = Names::default();
+        names.reset_to_revision(0);
+        names.apply_events(&[put_event(1, "Ada")]);
+        names.wake_listeners();
+        names.apply_events(&[put_event(2, "Grace")]);
+        assert!(matches!(names.next_due_item_after(0), FeedItem::Batch(_)));
+        assert_eq!(names.next_due_item_after(1), FeedItem::Pending);
+
+        names.wake_listeners();
+        assert!(matches!(names.next_due_item_after(1), FeedItem::Batch(_)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `GET /events` while the store is interrupted or restored.
+//! `GET /events` with several clients, and while the store is interrupted or restored.
 
 use crate::common::store::FakeStore;
 use crate::common::{TestApp, is_created};
@@ -129,6 +129,31 @@ async fn a_revision_beyond_the_store_is_reported_as_missed() {
     let site = Site::start().await;
     let mut events = site.listen_after(START_REVISION + 1).await;
     events.expect_missed().await;
+}
+
+#[tokio::test]
+async fn clients_that_begin_at_different_revisions_get_each_later_name_once() {
+    // The names fill more than one chunk.
+    const NAME_COUNT: usize = 200;
+    let site = Site::start().await;
+    let mut streams = vec![(0, site.listen_and_register().await)];
+
+    for number in 0..NAME_COUNT {
+        if number % 30 == 0 {
+            let last_revision = START_REVISION + 1 + number as i64;
+            for _ in 0..2 {
+                streams.push((number, site.listen_after(last_revision).await));
+            }
+        }
+        site.register(&format!("guest {number} of many")).await;
+    }
+    streams.push((0, site.listen_after(START_REVISION + 1).await));
+
+    for (first_number, mut events) in streams {
+        for number in first_number..NAME_COUNT {
+            events.expect_name(&format!("guest {number} of")).await;
+        }
+    }
 }
 
 #[tokio::test]
