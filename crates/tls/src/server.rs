@@ -137,7 +137,8 @@ impl ServerFiles {
 
         let mut config =
             builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // rustls refuses a client that offers none of these.
+        config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
         if self.trusted_ca.is_some() {
             // rustls does not verify the certificate of a resumed session. A client that kept
             // resuming would be accepted long after its certificate has expired.

@@ -492,6 +492,41 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
     }
 }
 
+#[tokio::test]
+async fn the_newest_version_of_http_that_a_client_offers_is_chosen() {
+    let Fixture {
+        dir: _dir,
+        ca,
+        server,
+        ..
+    } = fixture();
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(ca.cert()).unwrap())
+        .unwrap();
+
+    for (offered, chosen) in [
+        (&["http/1.0"][..], "http/1.0"),
+        (&["http/1.0", "http/1.1"], "http/1.1"),
+        (&["http/1.1", "h2"], "h2"),
+    ] {
+        let tls = ServerTls::load(server_files(&server, None)).unwrap();
+        let (address, _server_task) = spawn_server(tls).await;
+        let mut config = ClientConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        config.alpn_protocols = offered.iter().copied().map(Vec::from).collect();
+
+        let socket = TcpStream::connect(address).await.unwrap();
+        let connector = TlsConnector::from(Arc::new(config));
+        let stream = connector.connect("localhost".try_into().unwrap(), socket);
+        let (_, session) = stream.await.unwrap().into_inner();
+        assert_eq!(session.alpn_protocol(), Some(chosen.as_bytes()));
+    }
+}
+
 #[test]
 fn cipher_suites_are_found_by_their_go_names() {
     let is_supported = |name| cipher_suite(name).map(|(_, is_supported)| is_supported);
