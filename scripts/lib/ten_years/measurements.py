@@ -11,11 +11,12 @@ from .growth import Kind, Sample
 from .health import series_of
 from .system import Server
 
-# As in etcd, these series appear with the first success or failure of each type of request, which
-# for a rare failure can be in any year. The types are a fixed list.
-REQUEST_TYPE_LABELS = re.compile(
-    r'(?<=^etcd_server_request_duration_seconds)(\w*\{)type="[A-Za-z]+",success="(?:true|false)"'
-)
+# A series with these labels appears with the first request that has its outcome, which for a rare
+# failure can be in any year. The values come from fixed lists, so they cannot add up.
+OUTCOME_LABELS = [
+    re.compile(r'^(etcd_server_request_duration_seconds\w*\{)type="[A-Za-z]+",success="[a-z]+"'),
+    re.compile(r'^(quorate_web_http_requests_total\{.*),status="\d{3}"'),
+]
 
 
 def of_server(name: str, server: Server) -> Sample:
@@ -25,13 +26,16 @@ def of_server(name: str, server: Server) -> Sample:
         (name, Kind.MEMORY): proc_field(pid, "status", "RssAnon"),
         (name, Kind.DESCRIPTORS): len(os.listdir(f"/proc/{pid}/fd")),
         (name, Kind.THREADS): proc_field(pid, "status", "Threads"),
-        (name, Kind.SERIES): _count_series(server.get("/metrics") or ""),
+        (name, Kind.SERIES): count_series(server.get("/metrics") or ""),
     }
 
 
-def _count_series(metrics: str) -> int:
-    names = (series.rsplit(" ", 1)[0] for series in series_of(metrics))
-    return len({REQUEST_TYPE_LABELS.sub(r"\1", name) for name in names})
+def count_series(metrics: str) -> int:
+    """Series that differ only in `OUTCOME_LABELS` count once."""
+    names = {series.rsplit(" ", 1)[0] for series in series_of(metrics)}
+    for labels in OUTCOME_LABELS:
+        names = {labels.sub(r"\1", name) for name in names}
+    return len(names)
 
 
 def of_directory(name: str, directory: Path) -> Sample:
