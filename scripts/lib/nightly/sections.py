@@ -44,7 +44,11 @@ MINIMAL_BUILD_SCRIPT = "scripts/lib/nightly/minimal"
 # An unoptimized program takes hours for ten years. A program that the user has named is not built.
 GIVEN_BINARY = os.environ.get("QUORATE_BINARY")
 OPTIMIZED_BINARY = GIVEN_BINARY or str(TARGET_DIR / "release/quorate")
-BUILD_OPTIMIZED = ["cargo", "build", "--release", "--locked", "--bin", "quorate"]
+# With the wrapper that scripts/test sets for clippy, cargo would not reuse a user's release build.
+BUILD_OPTIMIZED = [
+    *("env", "RUSTC_WORKSPACE_WRAPPER="),
+    *("cargo", "build", "--release", "--locked", "--bin", "quorate"),
+]
 # The one name for --plant that the simulation does not know.
 PLANTED_LEAK = "leak"
 
