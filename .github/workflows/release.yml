@@ -21,7 +21,7 @@ jobs:
         run: |
           apt-get update
           DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-            build-essential ca-certificates curl docker-buildx docker.io git
+            build-essential ca-certificates curl docker-buildx docker.io git libprotobuf-dev protobuf-compiler
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           # scripts/release would leave out the image if Docker did not answer.
           docker version

@@ -109,8 +109,10 @@ class MeasuredCluster(Cluster):
             if any(client.poll() is not None for client in clients):
                 raise Failure("a lease was lost during the load")
 
-    def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> LoadResult:
-        """Runs `quorate bench` with the arguments in `load`.
+    def measure(
+        self, load: str, seconds: str, *, at_leader: bool = False, generator: Path | None = None
+    ) -> LoadResult:
+        """Runs `quorate bench`, or another `generator`, with the arguments in `load`.
 
         The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes
         per operation.
@@ -125,9 +127,8 @@ class MeasuredCluster(Cluster):
             words += ["--duration", f"{seconds}s"]
 
         flags = self._single_endpoint_flags(self.leader()) if at_leader else self.client_flags()
-        with in_background(
-            [str(self._client_program), "bench", *words, *flags, *self._login_flags]
-        ) as running:
+        program = [str(generator)] if generator else [str(self._client_program), "bench"]
+        with in_background([*program, *words, *flags, *self._login_flags]) as running:
             if words[0] == "kube":
                 # Before it updates pods, `bench kube` reads their revisions, which is not measured.
                 running.skip_phase()

@@ -16,6 +16,7 @@ from launcher import binaries
 from launcher.node import Credentials, Node, flag_arguments
 from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
 
+from . import independent
 from .chart import chart
 from .cluster import MeasuredCluster, start_empty_cluster
 from .command_line import Parser, decimal_text, int_at_least, print_progress, run_benchmark
@@ -51,6 +52,8 @@ LOADS = {
     "put, 512": "put --clients 512",
     "create, 16 clients, 2 kB": "create --clients 16 --value-size 2000",
     "read, then write if unchanged, 16": "update --clients 16",
+    # As in `benchmark stm` of etcd.
+    "read, then write if unchanged, 10,000 keys, 16": "update --clients 16 --key-count 10000",
     "conflicting transactions, 16": "update --clients 16 --key-count 16 --value-size 8",
     "one lock, 8": "lock --clients 8",
     "renewals of leases, 32": "lease --clients 32 --total 32",
@@ -100,6 +103,8 @@ class ClusterSetup:
     credentials: Credentials | None = None
     has_users: bool = False
     has_quotas: bool = False
+    # Sends the loads instead of `quorate bench`.
+    generator: Path | None = None
     results: ClusterResults = field(default_factory=ClusterResults)
     # Measures the least that a replicated write can cost on this machine, after each run of the
     # load PUT_AT_LEADER. None if that is not measured.
@@ -125,15 +130,16 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--flag", action="append", default=[])
     add("--consoles", type=int_at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")
-    for switch in ("--interleave", "--together", "--tls", "--users", "--quotas", "--train"):
-        add(switch, action="store_true")
+    for switch in ("interleave", "together", "tls", "users", "quotas", "independent", "train"):
+        add(f"--{switch}", action="store_true")
     args = parser.parse_args(_join_flag_values(words))
 
     filters = args.loads or [""]
-    args.loads = [name for name in LOADS if any(text in name for text in filters)]
+    known = [name for name in LOADS if not args.independent or independent.can_send(LOADS[name])]
+    args.loads = [name for name in known if any(text in name for text in filters)]
     if not args.loads:
         parser.error(
-            f'no load contains "{" ".join(filters)}" in its name. There are: {"; ".join(LOADS)}'
+            f'no load contains "{" ".join(filters)}" in its name. There are: {"; ".join(known)}'
         )
     return args
 
@@ -166,8 +172,10 @@ def _compare(args: Namespace) -> None:
         baseline = ClusterSetup(
             f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, BASELINE_HOST
         )
+    generator = independent.generator() if args.independent else None
     for setup in (baseline, candidate):
         setup.has_users = args.users
+        setup.generator = generator
 
     with temporary_folder("bench") as folder:
         if PUT_AT_LEADER in args.loads and not args.together:
@@ -201,6 +209,7 @@ def _collect_pgo_profile(args: Namespace) -> None:
     Runs the training loads on an instrumented build, in plain text and with TLS and users.
     """
     quorate = binaries.quorate()
+    generator = independent.generator() if args.independent else None
     plain = ClusterSetup("plain text", [str(quorate), "node"], quorate, HOST)
     secure = ClusterSetup(
         "TLS and users", [str(quorate), "node"], quorate, BASELINE_HOST, has_users=True
@@ -215,6 +224,8 @@ def _collect_pgo_profile(args: Namespace) -> None:
                 for load in TRAINING_LOADS:
                     print_progress(f"  {load}")
                     cluster.measure(load, args.seconds)
+                    if generator and independent.can_send(load):
+                        cluster.measure(load, args.seconds, generator=generator)
                     # A single client takes another path at the leader than at a follower.
                     if "--clients 1 " in f"{load} ":
                         cluster.measure(load, args.seconds, at_leader=True)
@@ -364,7 +375,7 @@ def _run_and_measure_load(
         ) as empty_cluster:
             if setup.has_users:
                 empty_cluster.enable_authentication()
-            return empty_cluster.measure(LOADS[load], seconds)
+            return empty_cluster.measure(LOADS[load], seconds, generator=setup.generator)
 
     if load == LIGHT_LOAD:
         with cluster.renewing_leases(LIGHT_LOAD_LEASES):
@@ -372,7 +383,8 @@ def _run_and_measure_load(
 
     if load == POD_UPDATES:
         _create_pods(cluster, PODS)
-    return cluster.measure(LOADS[load], seconds, at_leader=load == PUT_AT_LEADER)
+    at_leader = load == PUT_AT_LEADER
+    return cluster.measure(LOADS[load], seconds, at_leader=at_leader, generator=setup.generator)
 
 
 def _create_pods(cluster: MeasuredCluster, count: int) -> None:

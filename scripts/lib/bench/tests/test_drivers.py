@@ -36,6 +36,13 @@ class Comparison(unittest.TestCase):
         self.assertEqual(args.loads, ["put, 1 client", "put, 128", "mixed (10 % put), 128"])
         self.assertEqual(etcd.parse("", []).loads, list(etcd.LOADS))
 
+    def test_the_independent_generator_gets_only_loads_that_it_can_send(self) -> None:
+        args = etcd.parse("", ["--independent", "--loads", "put", "--loads", "lock"])
+        self.assertEqual(
+            args.loads,
+            [comparison.PUT_AT_LEADER, "put, 1 client", "put, 32", "put, 128", "put, 512"],
+        )
+
     def test_no_training_load_is_measured(self) -> None:
         self.assertFalse(set(etcd.TRAINING_LOADS) & set(etcd.LOADS.values()))
 
