@@ -20,6 +20,9 @@ use super::{EngineError, Extent, Size, ValueLogOptions};
 
 const SUFFIX: &str = ".values";
 
+/// Copying a value of this size next to its neighbors costs more than a system call of its own.
+const SEPARATE_WRITE_BYTES_MIN: usize = 32 * 1024;
+
 /// The files that are open for reading, by number.
 pub(super) struct ValueFiles {
     disk: Arc<dyn Disk>,
@@ -117,6 +120,24 @@ impl ValueFile {
         self.handle
             .as_deref()
             .ok_or_else(|| io::Error::other("the file is missing"))
+    }
+
+    /// Writes values one after the other, beginning at `offset`.
+    fn write_values(&self, values: &[&Bytes], mut offset: u64) -> io::Result<()> {
+        for run in values.chunk_by(|a, b| a.len().max(b.len()) < SEPARATE_WRITE_BYTES_MIN) {
+            let run_bytes: usize = run.iter().map(|value| value.len()).sum();
+            if let [value] = run {
+                self.handle()?.write_all_at(value, offset)?;
+            } else {
+                let mut joined = Vec::with_capacity(run_bytes);
+                for value in run {
+                    joined.extend_from_slice(value);
+                }
+                self.handle()?.write_all_at(&joined, offset)?;
+            }
+            offset += run_bytes as u64;
+        }
+        Ok(())
     }
 
     /// Reads a value. An I/O error is reported as corruption, as wrong bytes would be.
@@ -317,17 +338,7 @@ impl ValueAppender {
             offset += bytes;
         }
 
-        match values {
-            [value] => file.handle()?.write_all_at(value, start)?,
-            values => {
-                let mut joined = Vec::with_capacity((offset - start) as usize);
-                for value in values {
-                    joined.extend_from_slice(value);
-                }
-                file.handle()?.write_all_at(&joined, start)?;
-            }
-        }
-
+        file.write_values(values, start)?;
         file.live_bytes.fetch_add(offset - start, Ordering::Relaxed);
         file.size_bytes.store(offset, Ordering::Release);
         Ok(extents)
