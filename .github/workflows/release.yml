@@ -1,9 +1,11 @@
 # Packages each tagged version on both architectures. Publishes the files with the tag, and the image and the Helm chart as
 # packages of this repository. GitHub may create those as private: make them public after the first release.
+# A run that is started by hand publishes nothing: it keeps the files as its artifacts.
 name: release
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 permissions:
   contents: read
 jobs:
@@ -12,30 +14,15 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    # The program needs a C library as new as that of its build, and the manual promises glibc 2.35. The runner mounts its
-    # Docker socket into this container, for the image.
-    container: ubuntu:22.04
     steps:
-      # Before the checkout, which would otherwise download an archive without the commit.
-      - name: Install the tools
-        run: |
-          apt-get update
-          DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-            build-essential ca-certificates curl docker-buildx docker.io git libprotobuf-dev protobuf-compiler
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          # scripts/release would leave out the image if Docker did not answer.
-          docker version
       - uses: actions/checkout@v4
       - uses: dtolnay/rust-toolchain@stable
         with:
-          # For profile-guided optimization, like Python.
+          # For profile-guided optimization, like protoc.
           components: llvm-tools
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends libprotobuf-dev protobuf-compiler
       # Without a cache, so that a release is built from its sources alone.
-      - run: scripts/release
-      - run: scripts/helpers/try-demo target/dist/quorate
+      - run: scripts/release --portable
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -44,6 +31,7 @@ jobs:
 
   publish:
     needs: package
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       contents: write

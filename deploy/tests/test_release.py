@@ -72,6 +72,29 @@ class Packaging(TestInFolder):
         self.assertEqual(man_page, b"\\&... NAME,\\&...\n")
         self.assertTrue((self.folder / "package/DEBIAN/prerm").exists())
 
+    def test_the_package_requires_the_glibc_that_the_program_uses(self):
+        self.write_script("program", f"{PROGRAM} # GLIBC_2.9 GLIBC_2.30 GLIBC_2.2.5")
+        self.assertEqual(self.release("--binary", "program").returncode, 0)
+
+        package = next(self.folder.glob("target/release-1.2.3/*.deb"))
+        depends = self.run_program("dpkg-deb", "--field", package, "Depends").stdout
+        self.assertIn("libc6 (>= 2.30)", depends)
+
+    def test_a_portable_release_leaves_nothing_out(self):
+        result = self.release("--portable", "--binary", "program")
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("--portable would have no image", result.stderr)
+        self.assertFalse((self.folder / "target").exists())
+
+    def test_a_portable_release_has_no_checksums_if_its_package_fails(self):
+        self.write_script("bin/docker", "true")
+        self.write_script("scripts/image", "true")
+        self.write_script("scripts/helpers/with-old-glibc", 'echo "$1 ${2##*.}"; exit 1')
+
+        result = self.release("--portable", "--binary", "program")
+        self.assertEqual((result.returncode, result.stdout), (1, "try deb\n"))
+        self.assertEqual(list(self.folder.glob("target/release-1.2.3/*.sha256")), [])
+
     def test_a_missing_tool_is_noticed_before_the_build(self):
         self.assertNotEqual(self.release(CARGO_FAILS="1").returncode, 0)
         self.assertEqual((self.folder / "calls").read_text().split(), ["sbom", "install"])
