@@ -21,7 +21,7 @@ use super::{EngineError, Extent, Size, ValueLogOptions};
 const SUFFIX: &str = ".values";
 
 /// Copying a value of this size next to its neighbors costs more than a system call of its own.
-const SEPARATE_WRITE_BYTES_MIN: usize = 32 * 1024;
+pub(super) const SEPARATE_WRITE_BYTES_MIN: usize = 32 * 1024;
 
 /// The files that are open for reading, by number.
 pub(super) struct ValueFiles {

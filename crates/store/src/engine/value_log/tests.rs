@@ -360,6 +360,16 @@ fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
     ]);
 }
 
+/// Large values are written on their own, and the small ones between them together.
+#[test]
+fn a_batch_can_mix_large_and_small_values() {
+    let (small, large) = (INLINE_BYTES_MAX + 1, files::SEPARATE_WRITE_BYTES_MIN);
+    let sizes = [large, small, large - 1, large + 1, large, small, large];
+    let batch = Step::Batch((0..).zip(sizes.map(Some)).collect());
+
+    run_steps(&[batch, Step::Sync, Step::Reopen]);
+}
+
 /// Whatever is written, upkeep leaves little garbage in the files.
 #[test]
 fn the_space_of_overwritten_values_is_freed() {
