@@ -37,8 +37,11 @@ pub(crate) struct Page {
     pub newer: Option<Cursor>,
     /// Cursor for the next older entries; `None` if there are none.
     pub older: Option<Cursor>,
-    /// Total number of names; only known on the first page.
+    /// Total number of primary keys; only known on the first page.
     pub total: Option<u64>,
+    /// How many of them do not hold the entry of their name, and are therefore not listed. Only a
+    /// scan finds them, so this can be too low if the list has several pages.
+    pub invalid_keys: u64,
     /// The revision of the store at which the page was read.
     pub revision: i64,
 }
@@ -100,6 +103,7 @@ pub(crate) async fn read_first_page(
         registry,
         revision: version.revision(),
         total: Some(version.total),
+        invalid_keys: 0,
     };
 
     let cursor = None;
@@ -124,6 +128,7 @@ pub(crate) async fn read_page(
             registry,
             revision: LATEST_REVISION,
             total: None,
+            invalid_keys: 0,
         };
         match reader.read_page(cursor, limit).await {
             // The revision may have been compacted between two reads.
@@ -140,6 +145,8 @@ struct PageReader<'a> {
     revision: i64,
     /// The number of names, once they have been counted.
     total: Option<u64>,
+    /// The primary keys that the latest scan has skipped.
+    invalid_keys: u64,
 }
 
 impl PageReader<'_> {
@@ -174,6 +181,7 @@ impl PageReader<'_> {
             newer: newer_boundary.map(|row| Cursor::NewerThan(row.position())),
             older: older_boundary.map(|row| Cursor::OlderThan(row.position())),
             total,
+            invalid_keys: self.invalid_keys,
             revision: self.revision,
             entries: rows.into_iter().map(|row| row.entry).collect(),
         })
@@ -310,13 +318,18 @@ impl PageReader<'_> {
         cursor: Option<Cursor>,
         limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
+        self.invalid_keys = 0;
         let mut nearest_to_cursor = BTreeMap::new();
         let mut next_key = Some(Bytes::from(BY_NAME));
         while let Some(start) = next_key {
             let response = self
                 .range(start, prefix_end(BY_NAME.as_bytes()), SCAN_BATCH_KEYS)
                 .await?;
-            for stored in response.kvs.iter().filter_map(StoredEntry::from_primary_kv) {
+            for kv in &response.kvs {
+                let Some(stored) = StoredEntry::from_primary_kv(kv) else {
+                    self.count_invalid_key(&kv.key);
+                    continue;
+                };
                 let is_beyond_cursor = match cursor {
                     None => true,
                     Some(Cursor::OlderThan(boundary)) => stored.position() < boundary,
@@ -347,6 +360,19 @@ impl PageReader<'_> {
             rows.reverse();
         }
         Ok(rows)
+    }
+
+    /// Logs only the first such key of a scan, because there can be many.
+    fn count_invalid_key(&mut self, key: &[u8]) {
+        if self.invalid_keys == 0 {
+            let key = String::from_utf8_lossy(key);
+            tracing::warn!(
+                ?key,
+                "a name is not listed, because its key does not hold its entry; \
+                 restore the value, or delete the key"
+            );
+        }
+        self.invalid_keys += 1;
     }
 
     async fn count_names(&mut self) -> Result<u64, StoreError> {

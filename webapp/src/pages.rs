@@ -251,6 +251,7 @@ async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
         newer,
         older,
         total,
+        invalid_keys,
         revision,
     } = *page.map_err(Problem::read_failed)?;
 
@@ -266,6 +267,7 @@ async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
     let link = |cursor: Cursor| visit.link(&format!("/?cursor={}", cursor.encode()));
     // Only the first page has a `total`.
     let is_first_page = total.is_some();
+    let listed_total = total.map(|total| total.saturating_sub(invalid_keys));
     let page = ListPage {
         layout: visit.page_layout(),
         form: RegistrationForm {
@@ -278,8 +280,8 @@ async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
         is_first_page,
         is_closed: total.is_some_and(|total| visit.app.is_closed_at(total)),
         revision,
-        formatted_total: group_digits(total.unwrap_or(0)),
-        total: total.filter(|total| *total > 0),
+        formatted_total: group_digits(listed_total.unwrap_or(0)),
+        total: listed_total.filter(|total| *total > 0),
         rows: entries
             .iter()
             .map(|entry| visit.entry_row(entry.clone()))

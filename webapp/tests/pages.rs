@@ -393,6 +393,20 @@ async fn name_is_listed_only_while_its_primary_key_exists() {
 }
 
 #[tokio::test]
+async fn an_entry_that_was_edited_to_another_name_is_neither_listed_nor_counted() {
+    let (store, app) = start_store_and_app().await;
+    store_name(&store, "Ada", 1);
+    store_name(&store, "Grace", 2);
+
+    let (key, value) = store.entries_with_prefix("names/by-name/ada").remove(0);
+    store.put(&key, value.replace("Ada", "Eve").as_bytes());
+
+    let (_, page) = app.get_page("/").await;
+    assert_eq!(listed_names(&page), ["Grace"]);
+    assert!(page.contains(">1 registered"), "{page}");
+}
+
+#[tokio::test]
 async fn names_stay_listed_after_a_range_deletion_has_removed_the_indexes() {
     let (store, app) = start_store_and_app().await;
     store_name(&store, "Ada", 1);
