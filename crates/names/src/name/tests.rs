@@ -53,6 +53,15 @@ fn distinct_names_have_different_keys() {
     }
 }
 
+/// Keys are stored, so a dependency with another version of Unicode can change the key of a
+/// registered name, which is then neither found nor listed. Before you accept an update, compare
+/// the keys of all characters: names may contain code points that are not assigned yet.
+#[test]
+fn keys_use_fixed_versions_of_unicode() {
+    assert_eq!(caseless::UNICODE_VERSION, (16, 0, 0));
+    assert_eq!(unicode_normalization::UNICODE_VERSION, (18, 0, 0));
+}
+
 #[test]
 fn html_in_a_name_is_kept_unchanged() {
     let name = Name::parse("<script>alert('1')</script>").unwrap();
