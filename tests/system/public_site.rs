@@ -203,6 +203,24 @@ async fn visitors_see_nothing_that_is_meant_for_the_operator() {
     assert_eq!(status, 403);
     assert!(page.contains("Registration is closed"), "{page}");
 
+    // A web app shows the notice once it has had a rejection. The balancer alternates between the
+    // two, so two forms reach both.
+    for path in ["/", "/names/Ada"] {
+        eventually("the notice", || async {
+            for _ in 0..2 {
+                visitor.submit("Ada").await;
+            }
+            let (_, page) = visitor.get(path).await;
+            let has_notice = page.contains("Registration is closed");
+            has_notice.then_some(()).ok_or(page)
+        })
+        .await;
+    }
+
+    run_client(&system.kv_address(), "quota set names/ --keys 9");
+    assert_eq!(visitor.submit("Ada").await.0, 303);
+    assert!(!visitor.get("/").await.1.contains("Registration is closed"));
+
     // The web apps have no user, so the store now rejects them.
     run_client(&system.kv_address(), "user add root:secret");
     run_client(&system.kv_address(), "role add root");

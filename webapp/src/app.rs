@@ -4,7 +4,7 @@
 //! with all its retries, of which an earlier one may have stored the name. A `Problem` says why a
 //! request failed.
 
-use crate::capacity::NameLimit;
+use crate::capacity::{LastRejection, NameLimit};
 use crate::clock::Clock;
 use crate::first_page::FirstPageCache;
 use crate::list::{StoreVersion, read_version};
@@ -40,6 +40,7 @@ pub struct App {
     /// rejects names that mix scripts.
     pub(crate) is_public: bool,
     pub(crate) name_limit: Option<Arc<NameLimit>>,
+    pub(crate) quota_rejection: LastRejection,
     pub(crate) request_permits: Semaphore,
     pub(crate) request_metrics: RequestMetrics,
 }
@@ -64,6 +65,7 @@ impl App {
             console_url: None,
             is_public: false,
             name_limit: None,
+            quota_rejection: LastRejection::default(),
             request_permits: Semaphore::new(REQUESTS_MAX),
             request_metrics: RequestMetrics::new(),
         }
@@ -161,8 +163,9 @@ impl App {
         entry: &StoredEntry,
         submission: Submission,
     ) -> Result<Option<Registration>, StoreError> {
+        let names = self.count_names_if_limited().await?;
         // The name may be taken, also by an earlier attempt that got the last place.
-        if self.is_full().await? {
+        if names.is_some_and(|names| self.is_limit_reached(names)) {
             return self.registry.read_outcome(name, entry).await;
         }
 
@@ -171,6 +174,9 @@ impl App {
             outcome => return outcome.map(Some),
         };
         if self.is_public && is_prefix_quota_error(&error) {
+            if let Some(names) = names {
+                self.quota_rejection.record(names);
+            }
             return self.registry.read_outcome(name, entry).await;
         }
 
@@ -184,18 +190,29 @@ impl App {
         Err(error)
     }
 
-    /// Whether the number of names has reached its limit.
-    pub(crate) async fn is_full(&self) -> Result<bool, StoreError> {
+    /// The number of names. `None` if they have no limit, which a public site always has.
+    async fn count_names_if_limited(&self) -> Result<Option<u64>, StoreError> {
         if self.name_limit.is_none() {
-            return Ok(false);
+            return Ok(None);
         }
 
         let version = self.store_version.get(|_| read_version(&self.registry));
-        Ok(self.is_closed_at(version.await?.total()))
+        Ok(Some(version.await?.total()))
     }
 
-    /// Whether registration is closed with this number of names.
+    /// Like [`App::is_closed_at`], with the current number of names.
+    pub(crate) async fn is_closed(&self) -> Result<bool, StoreError> {
+        let names = self.count_names_if_limited().await?;
+        Ok(names.is_some_and(|names| self.is_closed_at(names)))
+    }
+
+    /// Whether pages say that registration is closed. After a rejection by a prefix quota, a
+    /// registration is still tried, because only the store knows whether there is room again.
     pub(crate) fn is_closed_at(&self, names: u64) -> bool {
+        self.is_limit_reached(names) || self.quota_rejection.applies_to(names)
+    }
+
+    fn is_limit_reached(&self, names: u64) -> bool {
         let limit = self.name_limit.as_ref();
         limit.is_some_and(|limit| limit.is_reached(names))
     }

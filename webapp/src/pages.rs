@@ -403,7 +403,7 @@ async fn try_lookup(
             .map(|entry| visit.entry_row(entry))
             .collect(),
         is_blocked: matches.is_blocked || (visit.app.is_public && check_scripts(&name).is_err()),
-        is_closed: visit.app.is_full().await.map_err(Problem::read_failed)?,
+        is_closed: visit.app.is_closed().await.map_err(Problem::read_failed)?,
         has_more: matches.has_more,
         revision: matches.revision,
         form: RegistrationForm {
