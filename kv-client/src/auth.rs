@@ -224,13 +224,24 @@ async fn authenticate(
 
     // An editor may have put a byte order mark into the password file. The user may have been
     // created with or without it, so try both.
-    match credentials.password.strip_prefix('\u{feff}') {
+    let response = match credentials.password.strip_prefix('\u{feff}') {
         Some(without_bom) if response.as_ref().is_err_and(is_wrong_password) => {
             request.password = without_bom.to_owned();
             call::send(channel.clone(), &request).await
         }
         _ => response,
+    };
+
+    // White space can be part of a password, so it is not trimmed. But an editor does not show it.
+    if response.as_ref().is_err_and(is_wrong_password)
+        && request.password.trim() != request.password
+    {
+        tracing::warn!(
+            user = ?request.name,
+            "the rejected password begins or ends with white space, which counts as part of it"
+        );
     }
+    response
 }
 
 fn is_wrong_password(status: &Status) -> bool {

@@ -232,6 +232,13 @@ fn print_failure(global: &Global, mut failure: Failure) -> Exit {
     if failure.exit == Exit::NoQuorum && failure.is_quorum_error() && global.user.is_some() {
         failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
     }
+    if failure.error_code() == Some(ErrorCode::AuthenticationFailed)
+        && let Some(credentials) = global.config().credentials
+        && credentials.password.trim() != credentials.password
+    {
+        failure.hint +=
+            "; the password begins or ends with white space, which counts as part of it";
+    }
 
     errln!("error: {}", failure.message);
     errln!("hint: {}", failure.hint);

@@ -146,6 +146,31 @@ async fn a_password_with_a_byte_order_mark_still_logs_in() {
 }
 
 #[tokio::test]
+async fn white_space_around_a_rejected_password_is_pointed_out() {
+    const NOTE: &str = "begins or ends with white space";
+    let fixture = Fixture::start().await;
+    let Fixture {
+        shell, endpoint, ..
+    } = &fixture;
+    let login = format!("--endpoints {endpoint} --user root --password-file file");
+
+    for (text, has_note) in [("wrong\n", false), ("root \n", true)] {
+        shell.write("file", text);
+        let output = shell
+            .run(&format!("quorate {login} --command-timeout 60s get k"))
+            .unwrap_err();
+        assert!(output.contains("authentication failed"), "{output}");
+        assert_eq!(output.contains(NOTE), has_note, "{output}");
+    }
+
+    // A server logs it.
+    let port = reserve_ports(1);
+    let command = format!("quorate web {login} --listen 127.0.0.1:{port}");
+    let web = shell.start("web", &command);
+    web.wait_until_logged(NOTE).await;
+}
+
+#[tokio::test]
 async fn long_password_is_never_truncated() {
     let fixture = Fixture::start().await;
     let longest = "p".repeat(4096);
