@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     commands::{CommandResult, Session},
-    exit::Exit,
+    exit::{Exit, Failure},
     global::WriteOut,
     output::{new_table, print},
     text::format_binary_size,
@@ -68,7 +68,11 @@ impl Session {
                     bytes_max: *bytes,
                     keys_max: *keys,
                 };
+                let previous = self.read_quota_if_limit_omitted(prefix, limits).await?;
                 let quota = set_quota(&self.client, prefix, limits).await?;
+                if let Some(previous) = previous {
+                    self.warn_of_removed_limit(&previous, limits);
+                }
                 warn_if_full(&quota);
                 self.show_quotas(&json!(quota), &[quota])
             }
@@ -88,6 +92,41 @@ impl Session {
                 Ok(Exit::Ok)
             }
         }
+    }
+
+    /// The current quota of the prefix. Reads nothing if `limits` cannot remove a limit.
+    async fn read_quota_if_limit_omitted(
+        &self,
+        prefix: &str,
+        limits: QuotaLimits,
+    ) -> Result<Option<QuotaEntry>, Failure> {
+        if limits.bytes_max.is_some() && limits.keys_max.is_some() {
+            return Ok(None);
+        }
+
+        let list = list_quotas(&self.client).await?;
+        Ok(list.quotas.into_iter().find(|quota| quota.prefix == prefix))
+    }
+
+    /// Prints the command that restores an omitted limit, and keeps the new one.
+    fn warn_of_removed_limit(&self, previous: &QuotaEntry, limits: QuotaLimits) {
+        let bytes = limits.bytes_max.or(previous.bytes_max);
+        let keys = limits.keys_max.or(previous.keys_max);
+        let (Some(bytes), Some(keys)) = (bytes, keys) else {
+            return;
+        };
+
+        let omitted = if limits.bytes_max.is_none() {
+            "--bytes"
+        } else {
+            "--keys"
+        };
+        let words = format!("quota set --bytes {bytes} --keys {keys}");
+        let prefix = previous.prefix.as_bytes();
+        let command = self.hint_builder().key_command(&words, prefix);
+        errln!(
+            "warning: {omitted} was omitted, so that limit is removed; to restore it: {command}"
+        );
     }
 
     fn show_quotas(&self, json: &Value, quotas: &[QuotaEntry]) -> CommandResult {
