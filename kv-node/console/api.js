@@ -217,7 +217,13 @@ export const percentEncoded = (bytes) =>
   Array.from(bytes, (byte) => (/[\w.~-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`)).join("");
 
 /** The bytes behind base64. */
-export const decodeBytes = (base64 = "") => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
+export function decodeBytes(base64 = "") {
+  const binary = atob(base64);
+  const bytes = new Uint8Array(binary.length);
+  // `Uint8Array.from` is much slower for large values.
+  for (let index = 0; index < binary.length; index++) bytes[index] = binary.charCodeAt(index);
+  return bytes;
+}
 
 /** The bytes of a key or a value in the JSON of history and undo. */
 export const bytesOf = (data) => (typeof data === "string" ? toBytes(data) : decodeBytes(data.base64));

@@ -4,6 +4,7 @@ import { bytes as formatBytes, h as htmlElement, put as setAttribute } from "./d
 import { fromBytes, INVISIBLE, isUtf8, visible } from "./text.js";
 
 /** @typedef {(string | HTMLElement)[]} Content */
+/** @typedef {{ data: string | Uint8Array, render: (part: string | Uint8Array) => Content }} View */
 
 const BOM = "\ufeff";
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/gs;
@@ -17,9 +18,11 @@ const INVISIBLE_RUN = new RegExp(`((?:(?![\\n\\t])${INVISIBLE.source})+)`, "u");
 /** Further escapes are not highlighted, because each takes an element. */
 const HIGHLIGHTS_MAX = 2000;
 /**
- * Bytes of hex or binary data that are shown until the user asks for all, which can take seconds.
+ * How much of binary data and of text is shown until the user asks for all. A browser takes seconds
+ * to lay out a megabyte.
  */
 const EXCERPT_BYTES = 4096;
+const EXCERPT_CHARS = 65_536;
 const HEX_ROW_BYTES = 16;
 
 /** @type {(text: string) => boolean} */
@@ -100,23 +103,42 @@ export function viewer(value, kubernetesText) {
   // A byte that is not UTF-8 becomes a lone surrogate in `text`, which `isUtf8` detects.
   const text = fromBytes(value);
   const json = indented(text);
-  const asText = () => marked(hasOnlyCrlf(text) ? text.replaceAll("\r", "") : text);
-  const asBinary = () => excerptWithShowAll(value, (part) => marked(fromBytes(part)));
-  const views = kubernetesText ? { Kubernetes: () => [kubernetesText] } : { Text: isUtf8(text) ? asText : asBinary };
-  if (json) views.JSON = () => marked(json);
-  views.Hex = () => excerptWithShowAll(value, (part) => [hexDump(part)]);
+  const views = viewsOf(value, text, kubernetesText);
 
   const contentBox = htmlElement("pre", { tabIndex: 0 });
+  const showAllButton = htmlElement("button", { type: "button", class: "quiet small" }, `Show all ${formatBytes(value.length)}`);
+  const excerptNote = htmlElement("p", { class: "soft excerpt" }, "Only the beginning is shown. ", showAllButton);
   const tabs = Object.keys(views).map((name) => htmlElement("button", { type: "button", class: "quiet", onclick: () => selectView(name) }, name));
+
   function selectView(name) {
-    contentBox.replaceChildren(...views[name]());
+    const view = views[name];
+    showPart(view, excerptOf(view.data));
+    showAllButton.onclick = () => (showPart(view, view.data), contentBox.focus());
     setAttribute(contentBox, "class", name.toLowerCase());
     for (const tab of tabs) setAttribute(tab, "aria-pressed", tab.textContent === name);
   }
 
-  selectView(kubernetesText ? "Kubernetes" : json ? "JSON" : isUtf8(text) ? "Text" : "Hex");
+  function showPart({ data, render }, part) {
+    contentBox.replaceChildren(...render(part));
+    excerptNote.hidden = part.length === data.length;
+  }
+
+  selectView(kubernetesText ? "Kubernetes" : views.JSON ? "JSON" : isUtf8(text) ? "Text" : "Hex");
   const note = htmlElement("span", { class: "soft" }, isUtf8(text) && describeWhiteSpace(text));
-  return htmlElement("div", { class: "viewer" }, htmlElement("div", { class: "tabs" }, tabs, note), contentBox);
+  return htmlElement("div", { class: "viewer" }, htmlElement("div", { class: "tabs" }, tabs, note), contentBox, excerptNote);
+}
+
+/** @type {(value: Uint8Array, text: string, kubernetesText: string | null) => Record<string, View>} */
+function viewsOf(value, text, kubernetesText) {
+  const views = {};
+  if (kubernetesText) views.Kubernetes = { data: kubernetesText, render: (part) => [part] };
+  else if (isUtf8(text)) views.Text = { data: hasOnlyCrlf(text) ? text.replaceAll("\r", "") : text, render: marked };
+  else views.Text = { data: value, render: (part) => marked(fromBytes(part)) };
+
+  const json = indented(text);
+  if (json) views.JSON = { data: json, render: marked };
+  views.Hex = { data: value, render: (part) => [hexDump(part)] };
+  return views;
 }
 
 /** @type {(text: string) => string} */
@@ -129,13 +151,13 @@ function describeWhiteSpace(text) {
   return notes.filter(Boolean).join(" · ");
 }
 
-/** @type {(value: Uint8Array, view: (part: Uint8Array) => Content) => Content} */
-function excerptWithShowAll(value, view) {
-  if (value.length <= EXCERPT_BYTES) return view(value);
+/** @type {(data: string | Uint8Array) => string | Uint8Array} */
+function excerptOf(data) {
+  if (typeof data !== "string") return data.slice(0, EXCERPT_BYTES);
 
-  const onclick = ({ target }) => target.parentNode.replaceChildren(...view(value));
-  const showAllButton = htmlElement("button", { type: "button", class: "quiet", onclick }, `Show all ${formatBytes(value.length)}`);
-  return [...view(value.slice(0, EXCERPT_BYTES)), "\n", showAllButton];
+  // Half of a surrogate pair would be shown as an escape that the value does not contain.
+  const splitsPair = data.codePointAt(EXCERPT_CHARS - 1) > 0xffff;
+  return data.slice(0, splitsPair ? EXCERPT_CHARS - 1 : EXCERPT_CHARS);
 }
 
 /** @type {(value: Uint8Array) => string} */

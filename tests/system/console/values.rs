@@ -4,7 +4,7 @@ use kv_proto::etcdserverpb::RangeRequest;
 use quorate_harness::put;
 use serde_json::json;
 
-use super::{ConsoleFixture, type_into};
+use super::{ConsoleFixture, click, type_into};
 
 const VIEW_SCRIPT: &str = "return document.querySelector('.viewer pre')?.textContent";
 const DIFF_SCRIPT: &str = "return document.querySelector('.revisions .diff')?.textContent";
@@ -58,6 +58,21 @@ async fn check_views(console: &ConsoleFixture) {
     write_and_open_key(console, "invalid", &[b"\xc3\xa9\xe9"]).await;
     console.browser.press("Text").await;
     console.wait_for_value(VIEW_SCRIPT, json!("é\\xe9")).await;
+}
+
+async fn check_excerpts(console: &ConsoleFixture) {
+    // The limit of 65,536 UTF-16 code units lies inside the emoji. Indentation adds three units.
+    let beginning = "x".repeat(65_536 - 6);
+    let stored = format!("[\"{beginning}😀\"]");
+    write_and_open_key(console, "long", &[stored.as_bytes()]).await;
+    console
+        .wait_for_value(VIEW_SCRIPT, json!(format!("[\n  \"{beginning}")))
+        .await;
+
+    click(&console.browser, "//button[starts-with(., 'Show all')]").await;
+    console
+        .wait_for_value(VIEW_SCRIPT, json!(format!("[\n  \"{beginning}😀\"\n]")))
+        .await;
 }
 
 async fn check_diffs(console: &ConsoleFixture) {
@@ -130,6 +145,7 @@ async fn values_are_shown_and_edited_exactly() {
     let with_tour = false;
     let console = ConsoleFixture::open(with_tour).await;
     check_views(&console).await;
+    check_excerpts(&console).await;
     check_diffs(&console).await;
     check_editor(&console).await;
     console.stop().await;
