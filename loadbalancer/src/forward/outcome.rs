@@ -35,7 +35,8 @@ pub(super) fn record_response(
     if is_error && backend.kind == Kind::Web {
         record_request_failure(pool, backend, request, &status);
     } else {
-        pool.failing_paths.record_success(&request.parts);
+        pool.failing_paths
+            .record_success(&request.parts, backend.addr);
         backend.record_success();
     }
 }

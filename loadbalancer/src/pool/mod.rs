@@ -282,10 +282,12 @@ impl Pool {
     ) -> BackendPicker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
         self.retry_budget.deposit();
+
+        let usual_turn = self.round_robin.next_turn(self.kind, request, is_read_only);
         BackendPicker {
             pool: self,
             backends: self.backends.load_full(),
-            position: self.round_robin.next_turn(self.kind, request, is_read_only),
+            position: self.failing_paths.next_turn(request, usual_turn),
             tried_mask: 0,
             on_trial_mask: 0,
         }

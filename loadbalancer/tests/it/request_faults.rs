@@ -97,15 +97,39 @@ async fn different_pages_that_fail_everywhere_eject_no_instance() {
     assert_eq!(fixture.pool(Kind::Web).usable, 2);
 }
 
-#[tokio::test]
-async fn all_broken_instances_are_ejected_even_if_their_turns_are_consecutive() {
+async fn start_two_broken_and_one_healthy() -> [TestBackend; 3] {
     let respond_with_error =
         |_| async { Response::builder().status(500).body(full_body("")).unwrap() };
-    let backends = [
+    [
         TestBackend::start(respond_with_error).await,
         TestBackend::start(respond_with_error).await,
         TestBackend::echo("healthy").await,
-    ];
+    ]
+}
+
+#[tokio::test]
+async fn broken_instances_are_ejected_if_a_client_cycles_through_pages() {
+    for page_count in [2, 3, 4] {
+        let backends = start_two_broken_and_one_healthy().await;
+        let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
+
+        // This is enough in every order of the instances.
+        for page in ('a'..='z').take(page_count).cycle().take(36) {
+            let request = get_request(&format!("/{page}"));
+            fixture.send_http1(Kind::Web, request).await;
+        }
+
+        let states = backends
+            .each_ref()
+            .map(|backend| fixture.backend(Kind::Web, backend.addr).unwrap().state);
+        let expected = [State::Ejected, State::Ejected, State::Up];
+        assert_eq!(states, expected, "{page_count} pages");
+    }
+}
+
+#[tokio::test]
+async fn all_broken_instances_are_ejected_even_if_their_turns_are_consecutive() {
+    let backends = start_two_broken_and_one_healthy().await;
     let fixture = start_balancer(Kind::Web, &backends, LONG_EJECTION).await;
 
     // Five rounds over three instances eject the first, and at most six over two the second.
