@@ -112,6 +112,8 @@ pub(crate) struct BackendBody {
     stall_timer: Option<StallTimer>,
     /// Whether the client may be told to repeat the request.
     is_idempotent: bool,
+    /// The error that the next poll returns, see [`BackendBody::fail_after_flush`].
+    deferred_error: Option<BoxError>,
 }
 
 /// Counts a request against the limits on requests in flight, until it is dropped.
@@ -164,6 +166,7 @@ impl BackendBody {
             interruption: None,
             stall_timer: None,
             is_idempotent: false,
+            deferred_error: None,
         }
     }
 
@@ -239,6 +242,10 @@ impl BackendBody {
     /// Returns the next frame for the client. With a line buffer, data is held back until its line
     /// is complete.
     fn poll(&mut self, cx: &mut Context<'_>) -> FramePoll {
+        if self.deferred_error.is_some() {
+            return Poll::Ready(self.deferred_error.take().map(Err));
+        }
+
         loop {
             if let Some(line) = self
                 .lines
@@ -251,9 +258,13 @@ impl BackendBody {
                 return Poll::Ready(None);
             }
 
-            let Some(frame) = ready!(self.poll_until_interrupted(cx)?) else {
-                self.source_ended = true;
-                continue;
+            let frame = match ready!(self.poll_until_interrupted(cx)) {
+                Some(Ok(frame)) => frame,
+                Some(Err(error)) => return self.fail_after_flush(error, cx),
+                None => {
+                    self.source_ended = true;
+                    continue;
+                }
             };
             self.source_ended = frame.is_trailers();
 
@@ -268,6 +279,20 @@ impl BackendBody {
                 }
             }
         }
+    }
+
+    /// Ends the body with an error. On an error, hyper closes an HTTP/1 connection without sending
+    /// what it has buffered, which may include the head. The client could then mistake the
+    /// connection for one that was closed as idle, and repeat the request. So the body is first
+    /// pending once, which makes hyper flush. The reset of an HTTP/2 stream is unambiguous.
+    fn fail_after_flush(&mut self, error: BoxError, cx: &mut Context<'_>) -> FramePoll {
+        if self.request.is_http2() {
+            return Poll::Ready(Some(Err(error)));
+        }
+
+        self.deferred_error = Some(error);
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> FramePoll {

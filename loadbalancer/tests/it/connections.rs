@@ -231,6 +231,25 @@ async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
 }
 
 #[tokio::test]
+async fn a_response_that_breaks_at_once_reaches_the_client_as_far_as_it_has_arrived() {
+    let mut scripted = ScriptedBackend::new().await;
+
+    // Several rounds, because the break may also be noticed only after the head has been sent.
+    for body in ["", "part"].repeat(10) {
+        let (mut client, mut backend) = scripted.send_and_accept(GET).await;
+        backend.read_until("||").await;
+        backend
+            .send(&format!("HTTP/1.1 500 Failed|content-length: 9||{body}"))
+            .await;
+        drop(backend);
+
+        let response = client.read_until_closed().await;
+        assert!(response.starts_with("HTTP/1.1 500 Failed|"), "{response:?}");
+        assert!(response.ends_with(&format!("||{body}")), "{response:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_request_continues_while_its_response_arrives_and_after_it() {
     let chunked = "POST / HTTP/1.1|host: a|transfer-encoding: chunked||3|one|";
     let mut scripted = ScriptedBackend::new().await;
