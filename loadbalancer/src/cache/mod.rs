@@ -157,10 +157,7 @@ impl CacheSlot<'_> {
     /// Records that the service has not answered.
     pub(crate) fn handle_error(mut self, error: ProxyError) {
         // Only after these errors may the service have executed the request.
-        self.invalidates_on_drop &= matches!(
-            error,
-            ProxyError::Broken | ProxyError::Timeout | ProxyError::BadBody
-        );
+        self.invalidates_on_drop &= error.is_unanswered() || error == ProxyError::BadBody;
     }
 
     /// Begins to copy a response into the cache. `None` if it must not be cached. A body of unknown

@@ -260,12 +260,12 @@ impl<'a> ClientRequest<'a> {
         if is_upgrade
             && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket"))
         {
-            return Err(UpstreamError::Broken(
+            return Err(UpstreamError::InvalidResponse(
                 "status 101 for a protocol that was not requested".into(),
             ));
         }
         if headers::has_unsupported_transfer_coding(response.headers()) {
-            return Err(UpstreamError::Broken(
+            return Err(UpstreamError::InvalidResponse(
                 "unsupported Transfer-Encoding".into(),
             ));
         }

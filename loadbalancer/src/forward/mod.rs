@@ -115,7 +115,8 @@ struct Delivery<'a, 'request> {
     request: &'a mut ClientRequest<'request>,
     last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds. It begins as `NotExecuted`. Once it is
-    /// `Broken`, it must stay so, because the request may have been executed.
+    /// `Broken` or `InvalidResponse`, it must stay one of those, because the request may have been
+    /// executed.
     error: ProxyError,
     retries: u32,
     /// Whether the last attempt met an idle connection that had been closed. Healthy backends do
@@ -216,7 +217,7 @@ impl Delivery<'_, '_> {
             }
         };
         // `send` may have reconnected after an attempt with an unknown outcome.
-        if self.request.executions > 0 {
+        if self.request.executions > 0 && self.error != ProxyError::InvalidResponse {
             self.error = ProxyError::Broken;
         }
         let response = match result {
@@ -273,10 +274,14 @@ impl Delivery<'_, '_> {
         }
 
         if !failure.is_not_executed() {
+            // Clients of the store recognize an unknown outcome only by etcd's messages.
+            self.error = match (failure, backend.kind) {
+                (UpstreamError::InvalidResponse(_), Kind::Web) => ProxyError::InvalidResponse,
+                _ => ProxyError::Broken,
+            };
             if !self.request.may_execute_again() || is_aborted {
-                return Err(ProxyError::Broken);
+                return Err(self.error);
             }
-            self.error = ProxyError::Broken;
             self.request.record_possible_execution();
         }
         Ok(None)

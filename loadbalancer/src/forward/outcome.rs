@@ -82,6 +82,10 @@ pub(super) fn record_failure(
         | UpstreamError::Reset(Reason::INTERNAL_ERROR) => {
             record_request_failure(pool, backend, request, failure);
         }
+        UpstreamError::InvalidResponse(reason) => {
+            tracing::warn!(backend = %backend.addr, why = %reason, "invalid response");
+            record_request_failure(pool, backend, request, failure);
+        }
         // Healthy backends also close idle connections (`Stale`) and reset streams. A frozen one
         // has stopped answering its health checks, so it is down already.
         UpstreamError::Stale(_) | UpstreamError::Reset(_) | UpstreamError::Frozen => {

@@ -56,8 +56,8 @@ pub(crate) struct PoolCounters {
     pub cached: AtomicU64,
     /// Requests that no backend accepted.
     pub undelivered: AtomicU64,
-    /// Requests with an unknown outcome: after they were sent, the connection broke or the response
-    /// timed out.
+    /// Requests with an unknown outcome: after they were sent, the connection broke, or the
+    /// response was invalid or timed out.
     pub broken: AtomicU64,
     /// Requests rejected because the backends had reached their limit.
     pub rejected: AtomicU64,
@@ -76,9 +76,8 @@ impl PoolCounters {
     /// is never unknown.
     pub(crate) fn count_error(&self, error: ProxyError, is_read_only: bool) {
         let counter = match error {
-            ProxyError::Broken | ProxyError::Timeout if is_read_only => &self.undelivered,
-            ProxyError::Broken | ProxyError::Timeout => &self.broken,
             ProxyError::Full | ProxyError::RateLimited => &self.rejected,
+            _ if error.is_unanswered() && !is_read_only => &self.broken,
             _ => &self.undelivered,
         };
         counter.fetch_add(1, Relaxed);

@@ -303,7 +303,7 @@ impl Proxy {
             return error_page_response(error, self.kind, &Advice::FollowLink);
         }
 
-        let may_be_executed = matches!(error, ProxyError::Broken | ProxyError::Timeout);
+        let may_be_executed = error.is_unanswered();
         if self.kind == Kind::Web
             && let Some(form) = SavedForm::read(parts, body, may_be_executed).await
         {

@@ -45,6 +45,8 @@ enum_with_variants! {
         NoConnection,
         /// The connection broke after the request was sent: the outcome is unknown.
         Broken,
+        /// A service has sent a response that cannot be passed on: the outcome is unknown.
+        InvalidResponse,
         /// The request was sent, but no response came in time: the outcome is unknown.
         Timeout,
         /// All backends have reached their limit of requests: not executed.
@@ -147,6 +149,14 @@ pub fn all_errors() -> Vec<ErrorRow> {
 }
 
 impl ProxyError {
+    /// Whether a backend was sent the request, but gave no usable response.
+    pub(crate) fn is_unanswered(self) -> bool {
+        matches!(
+            self,
+            ProxyError::Broken | ProxyError::InvalidResponse | ProxyError::Timeout
+        )
+    }
+
     /// The stable identifier. If nodes have an equivalent error, both use the same identifier.
     fn code(self, kind: Kind) -> &'static str {
         match self {
@@ -154,6 +164,7 @@ impl ProxyError {
             ProxyError::NotExecuted => "no_web_app",
             ProxyError::NoConnection => "no_connection",
             ProxyError::Broken => "connection_lost",
+            ProxyError::InvalidResponse => "invalid_response",
             ProxyError::Timeout => "timed_out",
             ProxyError::Full => "too_many_requests",
             ProxyError::RateLimited => "rate_limited",
@@ -211,6 +222,12 @@ impl ProxyError {
                 Code::Unavailable,
                 "unknown",
                 "the connection to the web app was lost: the request may have been executed",
+            ),
+            (ProxyError::InvalidResponse, _) => row(
+                Http::BAD_GATEWAY,
+                Code::Unavailable,
+                "unknown",
+                "the response of the web app is invalid, or its headers are too many or too large: the request may have been executed",
             ),
             (ProxyError::Timeout, Kind::Node) => row(
                 Http::GATEWAY_TIMEOUT,

@@ -31,6 +31,9 @@ pub(crate) enum UpstreamError {
     /// The connection broke after the request, or a part of it, was sent.
     #[error("connection lost: {0}")]
     Broken(String),
+    /// The head of the response is invalid or too large, or asks for something unsupported.
+    #[error("invalid response: {0}")]
+    InvalidResponse(String),
     /// The backend ended this one stream without a response. The request can be the cause, for
     /// example its deadline.
     #[error("stream reset: {0}")]

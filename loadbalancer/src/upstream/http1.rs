@@ -291,9 +291,9 @@ fn classify_error(
         (true, false) => UpstreamError::NotExecuted(reason),
         // In hyper, a user error here is a failure of the request body.
         _ if error.is_user() || upload_interrupted => UpstreamError::Upload(reason),
-        // A malformed response shows that the backend had not closed the connection as idle.
-        (false, true) if !error.is_parse() => UpstreamError::Stale(reason),
-        (false, _) => UpstreamError::Broken(reason),
+        _ if error.is_parse() => UpstreamError::InvalidResponse(reason),
+        (false, true) => UpstreamError::Stale(reason),
+        (false, false) => UpstreamError::Broken(reason),
     }
 }
 

@@ -123,6 +123,10 @@ fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
         // method may be retried (RFC 9113, 8.7). gRPC libraries rely on that too.
         _ if was_refused(error) => UpstreamError::NotExecuted(message),
         Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
+        // h2 itself resets a stream whose response has invalid or too large headers.
+        Some(Reason::PROTOCOL_ERROR) if error.is_reset() && error.is_library() => {
+            UpstreamError::InvalidResponse("the headers are malformed or too large".to_owned())
+        }
         // An error without an HTTP/2 reason comes from the connection itself.
         None if may_be_stale => UpstreamError::Stale(message),
         _ => UpstreamError::Broken(message),
@@ -169,4 +173,39 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Optio
     // Reading the client's body has failed.
     stream.send_reset(Reason::CANCEL);
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_with_too_large_headers_is_invalid() {
+        let (client_stream, server_stream) = tokio::io::duplex(64 << 10);
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(server_stream).await.unwrap();
+            while let Some(Ok((_, mut respond))) = connection.accept().await {
+                let response = Response::builder().header("large", "x".repeat(1500));
+                let response = response.body(()).unwrap();
+                respond.send_response(response, END_OF_STREAM).unwrap();
+            }
+        });
+
+        let mut builder = h2::client::Builder::new();
+        builder.max_header_list_size(1000);
+        let handshake = builder.handshake::<_, Bytes>(client_stream);
+        let (mut sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+
+        let request = Request::get("http://backend/").body(()).unwrap();
+        let (response, _body) = sender.send_request(request, END_OF_STREAM).unwrap();
+        let error = response.await.unwrap_err();
+
+        let may_be_stale = true;
+        let failure = classify_error(&error, may_be_stale);
+        assert!(
+            matches!(failure, UpstreamError::InvalidResponse(_)),
+            "{failure}"
+        );
+    }
 }

@@ -445,7 +445,9 @@ async fn invalid_chunk_is_a_client_error() {
 
 #[tokio::test]
 async fn invalid_responses_reach_no_client() {
+    let too_many_headers = format!("HTTP/1.1 204 No Content|{}|", "a: b|".repeat(101));
     for response in [
+        too_many_headers.as_str(),
         "SSH-2.0|",
         "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket||",
         "HTTP/1.1 200 OK|content-length: 1|content-length: 2||hi",
@@ -461,6 +463,13 @@ async fn invalid_responses_reach_no_client() {
             "HTTP/1.1 502 Bad Gateway|",
             "{response}"
         );
+        // Read to the end of the JSON error.
+        let error = client.read_until("}").await;
+        assert!(
+            error.contains("quorate-error: invalid_response|"),
+            "{error}"
+        );
+        assert!(error.contains(r#""outcome":"unknown""#), "{error}");
         assert_eq!(scripted.fixture.pool(Kind::Web).backends[0].errors, 1);
     }
 }
