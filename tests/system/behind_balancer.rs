@@ -50,6 +50,21 @@ async fn a_watch_from_now_begins_after_the_clients_own_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_names_a_node_that_goes_down() {
+    let mut cluster = Launcher::new(1).start().await;
+    let seed = format!("--seed={}", cluster.addresses());
+    let balancer = start(&cluster, "balancer", reserve_ports(3), &seed);
+
+    let node = format!(r#"backend={} name="n1""#, cluster.members[0].address());
+    let identified = format!("node identified {node}");
+    balancer.wait_until_logged(&identified).await;
+
+    cluster.nodes[0].kill();
+    let down = format!(r#"state changed {node} kind="node" state="down""#);
+    balancer.wait_until_logged(&down).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_balancer_is_replaced_only_on_request_and_by_one_that_works() {
     let cluster = Launcher::new(1).start().await;
     let port = reserve_ports(3);

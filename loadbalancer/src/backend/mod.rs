@@ -390,7 +390,7 @@ impl Backend {
     /// Records that its port was still its own at `time`.
     pub(crate) fn confirm_port(&self, time: Instant) {
         if self.update_health(|health, now| health.confirm_port(time, now)) {
-            tracing::info!(backend = %self.addr, "the port still belongs to its service");
+            tracing::info!(backend = %self.addr, name = self.name(), "the port still belongs to its service");
         }
     }
 
@@ -429,7 +429,7 @@ impl Backend {
         if changed {
             let (state, _since) = self.state();
             let state = state.as_str();
-            tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = summary, "state changed");
+            tracing::info!(backend = %self.addr, name = self.name(), kind = self.kind.as_str(), state, check = summary, "state changed");
         }
         changed
     }
@@ -456,7 +456,7 @@ impl Backend {
 
         if changed && matches!(self.state(), (State::Ejected, _)) {
             self.counters.ejections.fetch_add(1, Relaxed);
-            tracing::warn!(backend = %self.addr, kind = self.kind.as_str(), why = %cause, "ejected");
+            tracing::warn!(backend = %self.addr, name = self.name(), kind = self.kind.as_str(), why = %cause, "ejected");
         }
     }
 

@@ -89,6 +89,7 @@ impl PortOwnerCheck {
         let renewal = renewal.get_or_insert_with(|| {
             tracing::warn!(
                 backend = %self.backend.addr,
+                name = self.backend.name(),
                 service = self.instance.service,
                 "another program may have taken over this port: it gets no requests until its announcement is renewed"
             );

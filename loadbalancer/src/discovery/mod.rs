@@ -425,12 +425,12 @@ impl Discovery {
                 entry.origin = candidate.origin;
                 entry.unlisted_since = None;
                 if entry.backend.set_draining(false) {
-                    tracing::info!(backend = %addr, "backend listed again");
+                    tracing::info!(backend = %addr, name = entry.backend.name(), "backend listed again");
                 }
             } else if entry.unlisted_since.is_none() {
                 entry.unlisted_since = Some(now);
                 entry.backend.set_draining(true);
-                tracing::info!(backend = %addr, in_flight = entry.backend.in_flight(), "backend no longer listed");
+                tracing::info!(backend = %addr, name = entry.backend.name(), in_flight = entry.backend.in_flight(), "backend no longer listed");
             }
         }
 
@@ -516,7 +516,9 @@ impl Discovery {
 
     fn new_backend(&self, candidate: &Candidate) -> Arc<Backend> {
         let addr = candidate.dialer.addr;
-        tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %candidate.origin, "backend found");
+        let announcement = candidate.announcement.as_ref();
+        let name = announcement.and_then(|announcement| announcement.instance.name.as_deref());
+        tracing::info!(backend = %addr, name, kind = self.pool.kind.as_str(), by = %candidate.origin, "backend found");
 
         Backend::new(
             candidate.dialer.clone(),
@@ -537,7 +539,10 @@ impl Discovery {
             // A node of another cluster may have the id of a member, but must not get its name.
             if state == State::WrongCluster {
                 backend.set_name(None);
-            } else if let Some(member) = member.filter(|member| !member.name.is_empty()) {
+            } else if let Some(member) = member.filter(|member| !member.name.is_empty())
+                && backend.name().as_ref() != Some(&member.name)
+            {
+                tracing::info!(backend = %backend.addr, name = member.name.as_str(), "node identified");
                 backend.set_name(Some(member.name.clone()));
             }
         }

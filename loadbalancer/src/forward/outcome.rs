@@ -52,7 +52,7 @@ pub(super) fn record_failure(
     request: &ClientRequest<'_>,
     failure: &UpstreamError,
 ) {
-    tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
+    tracing::debug!(backend = %backend.addr, name = backend.name(), %failure, "attempt failed");
     let is_upload_interrupted = match request.replay_buffer.progress() {
         UploadProgress::Aborted => true,
         // Normal for a gRPC stream: the client can send until the stream ends.
@@ -83,7 +83,7 @@ pub(super) fn record_failure(
             record_request_failure(pool, backend, request, failure);
         }
         UpstreamError::InvalidResponse(reason) => {
-            tracing::warn!(backend = %backend.addr, why = %reason, "invalid response");
+            tracing::warn!(backend = %backend.addr, name = backend.name(), why = %reason, "invalid response");
             record_request_failure(pool, backend, request, failure);
         }
         // Healthy backends also close idle connections (`Stale`) and reset streams. A frozen one

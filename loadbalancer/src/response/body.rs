@@ -222,6 +222,7 @@ impl BackendBody {
         self.count_error();
         tracing::warn!(
             backend = %self.backend().addr,
+            name = self.backend().name(),
             "a response was cut off after a pause of {timeout:?}; if such pauses are normal, announce a longer idle_timeout"
         );
         "the backend has stalled".into()
