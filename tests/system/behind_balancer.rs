@@ -3,6 +3,7 @@
 use kv_client::{Client, Config};
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::WatchCreateRequest;
+use kv_tls::internals::{CertificateOptions, TestCa};
 use quorate_harness::{
     BalancerPorts, Cluster, DEADLINE, Launcher, Process, put, put_eventually, reserve_ports,
     start_balancer,
@@ -96,9 +97,42 @@ async fn a_running_balancer_is_replaced_only_on_request_and_by_one_that_works() 
     put_eventually(&client_at(port), "key", "stopped").await;
     assert!(running.is_alive());
 
-    let _successor = start(&cluster, "successor", port, &format!("--take-over {seed}"));
+    let take_over = format!("--take-over {seed}");
+    let successor = start(&cluster, "successor", port, &take_over);
     assert!(running.wait_for_exit(DEADLINE).await.success());
     put_eventually(&client_at(port), "key", "successor").await;
+
+    assert_protection_can_only_be_added(&cluster, successor, port, &take_over).await;
+}
+
+/// `running` has no TLS, and `plain` are the flags of a successor without it.
+async fn assert_protection_can_only_be_added(
+    cluster: &Cluster,
+    mut running: Process,
+    port: u16,
+    plain: &str,
+) {
+    let ca = TestCa::new(cluster.dir(), "ca");
+    let pair = ca.issue("balancer", CertificateOptions::default());
+    let (cert, key) = (pair.cert.display(), pair.key.display());
+    let tls = format!("{plain} --cert-file={cert} --key-file={key}");
+    let mutual_tls = format!("{tls} --trusted-ca-file={}", ca.cert().display());
+
+    let mut protected = start(cluster, "protected", port, &mutual_tls);
+    assert!(running.wait_for_exit(DEADLINE).await.success());
+
+    for (name, flags, error) in [
+        ("plain", plain, "with TLS (--cert-file)"),
+        ("tls", tls.as_str(), "with client certificates"),
+    ] {
+        let mut weaker = start(cluster, name, port, flags);
+        assert!(!weaker.wait_for_exit(DEADLINE).await.success());
+        assert!(weaker.log().contains(error), "{}", weaker.log());
+        assert!(protected.is_alive());
+    }
+
+    let _equal = start(cluster, "equal", port, &mutual_tls);
+    assert!(protected.wait_for_exit(DEADLINE).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -58,7 +58,7 @@ fn describe_bind_error(flag: &str, error: &io::Error) -> String {
             "{cause}; --take-over requires a balancer of release 0.1.6 or later that runs on Linux, \
              as the same user and with the same {flag}"
         ),
-        Some(HandoverError::WouldClosePort) => {
+        Some(HandoverError::WouldClosePort | HandoverError::WouldWeakenPort(_)) => {
             "not taken over, so the other balancer keeps running".to_owned()
         }
         Some(HandoverError::NotReady(reason)) => {

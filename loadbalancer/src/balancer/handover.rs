@@ -8,8 +8,8 @@
 //! after the port's address. Both sides require that the other runs as the same user.
 //!
 //! 1. The successor sends a [`Request`].
-//! 2. The predecessor answers with the port's socket, the Unix socket and the number of its ports,
-//!    or declines. It keeps serving.
+//! 2. The predecessor answers with the port's socket, the Unix socket, the number of its ports and
+//!    this port's [`Protection`], or declines. It keeps serving.
 //! 3. Once the successor serves, it sends one more byte, and the predecessor stops. If the
 //!    successor exits first, nothing has changed.
 
@@ -21,6 +21,7 @@ use std::os::unix::net as unix;
 use std::time::Duration;
 
 use kv_serve::{Port, internals::set_has_successor};
+use kv_tls::{ServerTls, internals::requires_client_certificate};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags,
@@ -49,6 +50,25 @@ pub(super) enum Request {
     Always = b'a',
 }
 
+/// What a port requires of its clients. A higher number includes the lower ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Protection {
+    Plain = 0,
+    Tls = 1,
+    ClientCertificates = 2,
+}
+
+impl Protection {
+    pub(super) fn from_tls(tls: Option<&ServerTls>) -> Protection {
+        match tls {
+            None => Protection::Plain,
+            Some(tls) if requires_client_certificate(tls) => Protection::ClientCertificates,
+            Some(_) => Protection::Tls,
+        }
+    }
+}
+
 /// Why a port was not taken over.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandoverError {
@@ -60,6 +80,8 @@ pub(super) enum HandoverError {
     NotReady(String),
     #[error("it listens on an address that this balancer's flags lack")]
     WouldClosePort,
+    #[error("it protects this port with {0}; to remove that protection, stop it first")]
+    WouldWeakenPort(&'static str),
 }
 
 /// A port that this balancer can pass on.
@@ -77,6 +99,8 @@ pub(super) struct Predecessor {
     is_draining: bool,
     /// How many ports it has.
     pub port_count: usize,
+    /// The number of this port's [`Protection`]. A later release may have more of them.
+    protection: u8,
 }
 
 /// How the offers of a balancer relate to its shutdown.
@@ -102,10 +126,10 @@ impl Offer {
     }
 
     /// Offers the port until it stops, and stops it once it is taken over.
-    pub(super) async fn run(self, port: Port, succession: Succession) {
+    pub(super) async fn run(self, port: Port, protection: Protection, succession: Succession) {
         let until_taken_over = async {
             loop {
-                match self.serve_one_request(&succession).await {
+                match self.serve_one_request(protection, &succession).await {
                     Ok(true) => return,
                     Ok(false) => {}
                     Err(error) => {
@@ -130,7 +154,11 @@ impl Offer {
     }
 
     /// Returns whether the port was taken over.
-    async fn serve_one_request(&self, succession: &Succession) -> io::Result<bool> {
+    async fn serve_one_request(
+        &self,
+        protection: Protection,
+        succession: &Succession,
+    ) -> io::Result<bool> {
         let (mut stream, _) = self.requests.accept().await?;
         if !is_same_user(&stream)? {
             return Ok(false);
@@ -144,14 +172,15 @@ impl Offer {
         } else {
             return stream.write_u8(DECLINED).await.map(|()| false);
         };
-        let send = || self.send_sockets(&stream, [answer, succession.port_count]);
+        let data = [answer, succession.port_count, protection as u8];
+        let send = || self.send_sockets(&stream, data);
         stream.async_io(Interest::WRITABLE, send).await?;
 
         // The stream just ends if the successor fails to start.
         Ok(stream.read_u8().await.is_ok_and(|byte| byte == TAKEN_OVER))
     }
 
-    fn send_sockets(&self, stream: &UnixStream, data: [u8; 2]) -> io::Result<usize> {
+    fn send_sockets(&self, stream: &UnixStream, data: [u8; 3]) -> io::Result<usize> {
         let sockets = [self.socket.as_fd(), self.requests.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -173,6 +202,11 @@ impl Predecessor {
     pub(super) fn is_serving(&self) -> bool {
         let read = self.stream.try_read(&mut [0]);
         !self.is_draining && read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Whether it requires more of this port's clients than `protection`.
+    pub(super) fn requires_more_than(&self, protection: Protection) -> bool {
+        self.protection > protection as u8
     }
 
     /// Tells the predecessor to stop.
@@ -208,7 +242,8 @@ async fn exchange(
 
     stream.write_u8(request as u8).await?;
     let receive = || receive_sockets(&stream);
-    let ([answer, port_count], sockets) = stream.async_io(Interest::READABLE, receive).await?;
+    let (data, sockets) = stream.async_io(Interest::READABLE, receive).await?;
+    let [answer, port_count, protection] = data;
     if answer == DECLINED {
         return Ok(None);
     }
@@ -223,12 +258,13 @@ async fn exchange(
         stream,
         is_draining: answer == DRAINING,
         port_count: port_count.into(),
+        protection,
     };
     Ok(Some((listener, Offer { requests, socket }, predecessor)))
 }
 
-fn receive_sockets(stream: &UnixStream) -> io::Result<([u8; 2], Vec<OwnedFd>)> {
-    let mut answer = [0; 2];
+fn receive_sockets(stream: &UnixStream) -> io::Result<([u8; 3], Vec<OwnedFd>)> {
+    let mut answer = [0; 3];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     rustix::net::recvmsg(

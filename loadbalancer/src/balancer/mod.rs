@@ -312,7 +312,7 @@ impl Balancer {
         }
         if let Some(offer) = socket.offer {
             self.tasks
-                .spawn(offer.run(port.clone(), self.succession.clone()));
+                .spawn(offer.run(port.clone(), socket.protection, self.succession.clone()));
         }
         socket.listener
     }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
 use super::error::StartError;
-use super::handover::{self, HandoverError, Offer, Predecessor, Request};
+use super::handover::{self, HandoverError, Offer, Predecessor, Protection, Request};
 use crate::backend::Kind;
 use crate::config::{Handover, PoolConfig, Settings};
 
@@ -32,6 +32,7 @@ pub(super) struct BoundPort {
     /// The actual address, which differs from the configured one if that has port 0.
     pub address: SocketAddr,
     pub listener: TcpListener,
+    pub protection: Protection,
     /// `None` if the port cannot be passed on to another balancer.
     pub offer: Option<Offer>,
     /// Set if the socket comes from another balancer.
@@ -45,7 +46,8 @@ impl BoundListeners {
         let mut pools = Vec::new();
         for (kind, config) in [(Kind::Node, &settings.nodes), (Kind::Web, &settings.web)] {
             if let Some(config) = config.clone() {
-                let port = BoundPort::open(config.flag, config.listen, handover).await?;
+                let mut port = BoundPort::open(config.flag, config.listen, handover).await?;
+                port.protection = Protection::from_tls(config.tls.as_ref());
                 pools.push(BoundPool { kind, config, port });
             }
         }
@@ -107,6 +109,7 @@ impl BoundPort {
             flag,
             address,
             listener,
+            protection: Protection::Plain,
             offer,
             predecessor: None,
         })
@@ -124,6 +127,7 @@ impl BoundPort {
                     flag,
                     address,
                     listener,
+                    protection: Protection::Plain,
                     offer: Some(offer),
                     predecessor: Some(predecessor),
                 });
