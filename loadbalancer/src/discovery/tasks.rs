@@ -220,3 +220,22 @@ fn sample_ticks() -> tokio::time::Interval {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, advance};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn samples_that_a_pause_has_prevented_are_not_made_up_for() {
+        let mut ticks = sample_ticks();
+        ticks.tick().await;
+        advance(60 * SAMPLE_INTERVAL).await;
+
+        ticks.tick().await;
+        let resumed_at = Instant::now();
+        ticks.tick().await;
+        assert!(resumed_at.elapsed() >= SAMPLE_INTERVAL);
+    }
+}
