@@ -56,11 +56,15 @@ def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) 
     return completed.stdout
 
 
-def stdout_of(command: Sequence[str | Path], cwd: Path | None = None) -> str:
+def stdout_of(
+    command: Sequence[str | Path], cwd: Path | None = None, env: dict[str, str] | None = None
+) -> str:
     """Returns the standard output of a script that must succeed, and that reports its own progress
     and errors.
     """
-    completed = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
+    completed = subprocess.run(
+        command, cwd=cwd, env=env, stdout=subprocess.PIPE, text=True, check=False
+    )
     if completed.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))} failed")
     return completed.stdout.removesuffix("\n")

@@ -1,7 +1,6 @@
 """The months and years of scripts/chaos/ten-years."""
 
 import argparse
-import json
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -107,7 +106,7 @@ class Drill:
 
         grant_and_revoke = ["bench", "lease", f"--total={LEASES_AT_ONCE}", "--keepalives=0"]
         for _ in range(WARM_UP_LEASES // LEASES_AT_ONCE):
-            if errors := json.loads(self._system.run(*grant_and_revoke, "-w", "json"))["errors"]:
+            if errors := self._system.run_for_json(*grant_and_revoke)["errors"]:
                 raise Failure(f"cannot grant and revoke leases: {errors}")
 
         for _ in range(WARM_UP_MEBIBYTES):

@@ -5,6 +5,7 @@ second of each kind is killed again and again, and keeps its files. The third no
 """
 
 import itertools
+import json
 import os
 import shutil
 import ssl
@@ -18,7 +19,7 @@ from launcher import membership
 from launcher.client import Client, tls_context
 from launcher.cluster import Cluster
 from launcher.node import CALL_SECONDS_MAX, Credentials, Flags, Node, flag_arguments
-from launcher.processes import HOST, Process, Processes, output_of
+from launcher.processes import HOST, Process, Processes, output_of, stdout_of
 from upgrade.clients import Session, password_of
 from upgrade.system import commands_to_enable_authentication
 
@@ -101,8 +102,15 @@ class System:
 
     def run(self, *words: str) -> str:
         """Runs a command as root, which must succeed."""
-        command = [str(self.commands.program), *words, *self.cluster.client_flags()]
-        return output_of(command, self.commands.environment)
+        return output_of(self._root_command(*words), self.commands.environment)
+
+    def run_for_json(self, *words: str) -> Any:
+        """Like `run`, but parses the standard output, without warnings and progress."""
+        command = self._root_command(*words, "-w", "json")
+        return json.loads(stdout_of(command, env=self.commands.environment))
+
+    def _root_command(self, *words: str) -> list[str]:
+        return [str(self.commands.program), *words, *self.cluster.client_flags()]
 
     def status(self) -> dict[str, Any]:
         return self.commands.status(self.cluster.client_flags())

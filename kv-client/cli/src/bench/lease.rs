@@ -14,8 +14,9 @@ use tonic::Status;
 
 use super::args::LeaseBenchArgs;
 use super::load::{Latencies, LoadResults, RequestError, with_timeout};
+use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{PROGRESS_INTERVAL, connect, exit_status, on_interrupt, progress_bar};
+use super::run::{connect, exit_status, on_interrupt};
 use crate::{Exit, Failure, Global, WriteOut, exit::rejection_code, print};
 use kv_client::Client;
 use kv_client::internals::Auth;
@@ -145,7 +146,7 @@ where
     F: Future<Output = Worker> + Send + 'static,
 {
     shared.started_ops.store(0, Ordering::Relaxed);
-    let bar = progress_bar(name, Some(total));
+    let progress = Progress::start(name, Some(total));
     let started = Instant::now();
     let mut running: JoinSet<Worker> = workers.into_iter().map(work).collect();
 
@@ -159,11 +160,11 @@ where
                 Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 None => break,
             },
-            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(shared.started_ops.load(Ordering::Relaxed)),
+            _ = tick.tick() => progress.set_position(shared.started_ops.load(Ordering::Relaxed)),
         }
     }
 
-    bar.finish_and_clear();
+    progress.finish();
     (started.elapsed(), finished)
 }
 

@@ -14,10 +14,9 @@ use tokio::time::{Instant, sleep};
 
 use super::lease::{SERVER_CHOSEN_LEASE_ID, revoke_with_failover};
 use super::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
+use super::progress::Progress;
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{
-    connect, exit_status, join_clients, on_interrupt, progress_bar, warn_if_unoptimized,
-};
+use super::run::{connect, exit_status, join_clients, on_interrupt, warn_if_unoptimized};
 use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::GroupedDigitsParser};
 
 /// A client replaces its lease when half of this time has passed.
@@ -104,8 +103,8 @@ pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, F
             };
             contender.run(completed.clone())
         });
-    let bar = progress_bar("lock", args.duration.is_none().then_some(args.total));
-    let (elapsed, results) = join_clients(clients, &completed, bar).await;
+    let progress = Progress::start("lock", args.duration.is_none().then_some(args.total));
+    let (elapsed, results) = join_clients(clients, &completed, progress).await;
 
     let settings = [
         ("clients", u64::from(args.clients)),

@@ -11,6 +11,7 @@ mod kube;
 mod lease;
 mod load;
 mod lock;
+mod progress;
 mod report;
 mod run;
 mod watch;

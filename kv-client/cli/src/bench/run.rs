@@ -1,11 +1,9 @@
 //! Starts the clients of a load, shows their progress, and prints the report.
 
-use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
 use kv_process::errln;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::task::JoinSet;
@@ -15,6 +13,7 @@ use super::args::{BenchArgs, BenchCommand};
 use super::load::{
     self, KeyGenerator, KeyOrder, LoadPlan, LoadResults, Pacer, ValueGenerator, WriteMode,
 };
+use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::KvReport;
 use super::{lease, watch};
 use crate::unoptimized::BUILD_WARNING;
@@ -24,8 +23,6 @@ use kv_client::internals::Auth;
 use kv_client::internals::Endpoint;
 use kv_client::internals::{Connection, Dialer};
 
-/// How often the progress bar is updated.
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of concurrent writes while the store is filled.
 const FILL_CLIENTS: u32 = 128;
 
@@ -112,7 +109,7 @@ impl<'a> KvLoad<'a> {
             &plan,
             connections,
             FILL_CLIENTS,
-            progress_bar(puts.name, Some(count)),
+            Progress::start(puts.name, Some(count)),
         )
         .await;
 
@@ -146,7 +143,7 @@ impl<'a> KvLoad<'a> {
         } else {
             KeyOrder::Random
         };
-        let bar = progress_bar(self.name, args.duration.is_none().then_some(args.total));
+        let progress = Progress::start(self.name, args.duration.is_none().then_some(args.total));
         // Creating the plan starts the clock.
         let plan = self.build_plan(
             global,
@@ -156,7 +153,7 @@ impl<'a> KvLoad<'a> {
 
         let handler_plan = plan.clone();
         let interrupt_task = on_interrupt(move || handler_plan.pacer.stop())?;
-        let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
+        let (elapsed, results) = run_clients(&plan, &connections, args.clients, progress).await;
         drop(interrupt_task);
 
         if args.clean {
@@ -236,8 +233,8 @@ const WORKLOAD_VALUE_BYTES: usize = 1_024;
 /// Connections of a [`WriteWorkload`].
 const WORKLOAD_CONNECTIONS: u32 = 50;
 
-/// Runs a load, with progress on a terminal. After Ctrl-C, waits for the writes in flight, and
-/// returns `None`.
+/// Runs a load, and shows its progress. After Ctrl-C, waits for the writes in flight, and returns
+/// `None`.
 pub(crate) async fn run_workload(
     global: &Global,
     workload: &WriteWorkload,
@@ -261,8 +258,8 @@ pub(crate) async fn run_workload(
 
     let handler_plan = plan.clone();
     let _interrupt_task = on_interrupt(move || handler_plan.pacer.stop())?;
-    let bar = progress_bar("check", Some(total));
-    let (elapsed, results) = run_clients(&plan, &connections, workload.clients, bar).await;
+    let progress = Progress::start("check", Some(total));
+    let (elapsed, results) = run_clients(&plan, &connections, workload.clients, progress).await;
     if plan.pacer.is_stopped() {
         return Ok(None);
     }
@@ -319,7 +316,7 @@ async fn run_clients(
     plan: &Arc<LoadPlan>,
     connections: &[Arc<Connection>],
     clients: u32,
-    bar: ProgressBar,
+    progress: Progress,
 ) -> (Duration, LoadResults) {
     let completed = Arc::new(AtomicU64::new(0));
     let running = connections
@@ -327,14 +324,14 @@ async fn run_clients(
         .cycle()
         .take(clients as usize)
         .map(|connection| load::run_client(plan.clone(), connection.clone(), completed.clone()));
-    join_clients(running, &completed, bar).await
+    join_clients(running, &completed, progress).await
 }
 
 /// Runs clients, and shows how many requests they have `completed`.
 pub(super) async fn join_clients(
     clients: impl Iterator<Item: Future<Output = LoadResults> + Send + 'static>,
     completed: &AtomicU64,
-    bar: ProgressBar,
+    progress: Progress,
 ) -> (Duration, LoadResults) {
     let started = Instant::now();
     let mut running: JoinSet<LoadResults> = clients.collect();
@@ -349,36 +346,12 @@ pub(super) async fn join_clients(
                 Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 None => break,
             },
-            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(completed.load(Ordering::Relaxed)),
+            _ = tick.tick() => progress.set_position(completed.load(Ordering::Relaxed)),
         }
     }
 
-    bar.finish_and_clear();
+    progress.finish();
     (started.elapsed(), results)
-}
-
-/// Shows a progress bar, but only on a terminal. If `total` is `None`, it shows a spinner.
-pub(super) fn progress_bar(name: &'static str, total: Option<u64>) -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-
-    let (bar, template) = match total {
-        Some(total) => (
-            ProgressBar::new(total),
-            "{msg} [{bar:40}] {pos}/{len}  {per_sec}  {eta} left",
-        ),
-        None => (
-            ProgressBar::new_spinner(),
-            "{msg} {spinner} {pos}  {per_sec}  {elapsed}",
-        ),
-    };
-
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style);
-    }
-    bar.set_message(name);
-    bar
 }
 
 /// Deletes the `count` keys with numbers from `first` on. It does not delete the whole prefix,

@@ -15,8 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::args::WatchBenchArgs;
 use super::load::{KeyGenerator, Latencies, LoadResults, Pacer};
+use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{PROGRESS_INTERVAL, delete_keys, exit_status, on_interrupt, progress_bar};
+use super::run::{delete_keys, exit_status, on_interrupt};
 use crate::{Exit, Failure, Global, WriteOut, print};
 use kv_client::{Client, Config, Error, Watch, WatchItem, prefix_end};
 
@@ -185,7 +186,7 @@ async fn join_tasks<T: 'static>(
         .duration
         .is_none()
         .then(|| args.total * u64::from(args.watchers));
-    let bar = progress_bar("events", total);
+    let progress = Progress::start("events", total);
 
     let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
@@ -196,10 +197,10 @@ async fn join_tasks<T: 'static>(
                 Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 None => break,
             },
-            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(load.events_received.load(Ordering::Relaxed)),
+            _ = tick.tick() => progress.set_position(load.events_received.load(Ordering::Relaxed)),
         }
     }
-    bar.finish_and_clear();
+    progress.finish();
 }
 
 /// Sends puts until the load is over.

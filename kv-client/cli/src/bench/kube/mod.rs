@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
-use indicatif::ProgressBar;
 use kv_client::{Client, internals::Auth};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -22,8 +21,9 @@ use self::{
     args::Phase, pods::PodGenerator, reads::PodReader, watchers::Watchers, writes::PodWriter,
 };
 use super::load::{Latencies, LoadResults, Pacer};
+use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, ReportRow, summarize_latencies};
-use super::run::{PROGRESS_INTERVAL, connect, exit_status, progress_bar, warn_if_unoptimized};
+use super::run::{connect, exit_status, warn_if_unoptimized};
 use crate::{Exit, Failure, Global, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
@@ -84,10 +84,10 @@ impl<'a> KubeBench<'a> {
         let clients = connections.iter().cycle().take(args.clients as usize);
         let clients =
             clients.map(|connection| writer.clone().create(connection.clone(), args.existing));
-        let bar = progress_bar("create", Some(count));
+        let progress = Progress::start("create", Some(count));
         let mut results = self
             .interrupt_handler
-            .join_clients(clients.collect(), &writer, bar)
+            .join_clients(clients.collect(), &writer, progress)
             .await;
 
         let rows = vec![summarize_latencies(
@@ -153,7 +153,7 @@ impl<'a> KubeBench<'a> {
                     .collect();
                 writer.clone().update(connection.clone(), assigned_pods)
             });
-        let bar = progress_bar("update", duration.is_none().then_some(total));
+        let progress = Progress::start("update", duration.is_none().then_some(total));
 
         // Lists and compactions run until the updates are done.
         let mut list_results = LoadResults::new();
@@ -170,7 +170,7 @@ impl<'a> KubeBench<'a> {
             std::future::pending().await
         };
         let mut results = tokio::select! {
-            results = self.interrupt_handler.join_clients(clients.collect(), &writer, bar) => results,
+            results = self.interrupt_handler.join_clients(clients.collect(), &writer, progress) => results,
             never = background => never,
         };
 
@@ -231,16 +231,16 @@ impl<'a> KubeBench<'a> {
     async fn list(&mut self) -> Result<(), Failure> {
         let started = Instant::now();
         let mut page_latencies = Latencies::new();
-        let bar = progress_bar("list", Some(self.args.pods));
+        let progress = Progress::start("list", Some(self.args.pods));
         let reader = self.reader();
 
         let listed = self
             .interrupt_handler
             .run_until_interrupted(
-                reader.list(&mut page_latencies, |count| bar.set_position(count)),
+                reader.list(&mut page_latencies, |count| progress.set_position(count)),
             )
             .await;
-        bar.finish_and_clear();
+        progress.finish();
 
         match listed.transpose()? {
             Some(count) => self.report_sequential_phase(
@@ -369,13 +369,13 @@ impl InterruptHandler {
         result
     }
 
-    /// Waits for the clients, with progress on a terminal. If they are interrupted, they finish
-    /// their current writes.
+    /// Waits for the clients, and shows their progress. If they are interrupted, they finish their
+    /// current writes.
     async fn join_clients(
         &mut self,
         mut clients: JoinSet<LoadResults>,
         writer: &PodWriter,
-        bar: ProgressBar,
+        progress: Progress,
     ) -> LoadResults {
         let mut results = LoadResults::new();
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
@@ -390,11 +390,11 @@ impl InterruptHandler {
                     // The user has pressed Ctrl-C.
                     None => writer.pacer.stop(),
                 },
-                _ = tick.tick(), if !bar.is_hidden() => bar.set_position(writer.completed.load(Relaxed)),
+                _ = tick.tick() => progress.set_position(writer.completed.load(Relaxed)),
             }
         }
 
-        bar.finish_and_clear();
+        progress.finish();
         results
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::{args::KubeArgs, pods::PodGenerator, writes::CachedPod};
 use crate::Failure;
 use crate::bench::load::{Latencies, LoadResults};
-use crate::bench::run::progress_bar;
+use crate::bench::progress::Progress;
 use crate::bench::watch::error_kind;
 use crate::exit::rejection_code;
 
@@ -47,7 +47,7 @@ impl<'a> PodReader<'a> {
     ) -> Result<Vec<CachedPod>, Failure> {
         let pod_count = self.args.pods;
         let working_set_size = self.args.working_set.min(self.args.pods);
-        let bar = progress_bar("get", Some(working_set_size));
+        let progress = Progress::start("get", Some(working_set_size));
 
         let mut working_set = Vec::new();
         // Divide the pod numbers into equal slices, and choose one random pod from each slice.
@@ -80,10 +80,10 @@ impl<'a> PodReader<'a> {
                     .and_then(|read| CachedPod::from_response(number, read));
                 working_set.push(pod.ok_or_else(|| pod_not_found(number))?);
             }
-            bar.set_position(working_set.len() as u64);
+            progress.set_position(working_set.len() as u64);
         }
 
-        bar.finish_and_clear();
+        progress.finish();
         Ok(working_set)
     }
 
