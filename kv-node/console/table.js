@@ -12,7 +12,7 @@ import {
 
 /** A table whose last column has the menus. */
 export const table = (columns, rows) =>
-  htmlElement("table", { class: "rows" }, htmlElement("thead", {}, htmlElement("tr", {}, columns.map((title) => htmlElement("th", {}, title)), htmlElement("th", { "aria-label": "Actions" }))), rows);
+  htmlElement("table", { class: "rows" }, htmlElement("thead", {}, htmlElement("tr", {}, columns.map((title) => htmlElement("th", {}, title)), htmlElement("th", {}, htmlElement("span", { class: "spoken" }, "Actions")))), rows);
 
 /** An empty row. On a phone, the name of its column stands before each value. */
 export const row = (columns, actions) => htmlElement("tr", {}, columns.map((title) => htmlElement("td", { "data-title": title })), htmlElement("td", { class: "actions" }, actions));

@@ -971,6 +971,11 @@ async fn tables_have_a_search_and_menus() {
 
     browser.go(&console.url("users")).await;
     browser.wait_for_text("20 more are not shown").await;
+    // Not all screen readers announce the label of a header that has no text.
+    let empty_headers_script =
+        "return [...document.querySelectorAll('th')].filter((cell) => !cell.textContent).length";
+    assert_eq!(browser.run(empty_headers_script).await, json!(0));
+
     console.search("M-119").await;
     console
         .wait_for_value(ROW_NAMES_SCRIPT, json!(["team-119"]))
