@@ -5,8 +5,8 @@ use kv_process::child::Signal;
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_tls::internals::{CertificateOptions, TestCa};
 use quorate_harness::{
-    BalancerPorts, Cluster, DEADLINE, Launcher, Process, put, put_eventually, reserve_ports,
-    start_balancer,
+    BalancerPorts, Cluster, DEADLINE, Launcher, Process, eventually, put, put_eventually,
+    reserve_ports, start_balancer,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -27,7 +27,7 @@ fn client_at(port: u16) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_from_now_begins_after_the_clients_own_write() {
+async fn a_client_does_not_notice_that_its_calls_reach_different_nodes() {
     let cluster = Launcher::new(3).start().await;
     let port = reserve_ports(3);
     let _balancer = start(
@@ -39,8 +39,29 @@ async fn a_watch_from_now_begins_after_the_clients_own_write() {
     let client = client_at(port);
     put_eventually(&client, "key", "first").await;
 
+    assert_watches_begin_after_own_writes(&client).await;
+    wait_until_statuses_come_from_the_leader(&client, &format!("127.0.0.1:{port}")).await;
+}
+
+async fn wait_until_statuses_come_from_the_leader(client: &Client, endpoint: &str) {
+    eventually("only statuses of the leader", || async {
+        // Enough for a rotation to reach every node.
+        for _ in 0..6 {
+            let status = client.status(endpoint).await;
+            let status = status.map_err(|error| error.to_string())?;
+            let member_id = status.header.unwrap().member_id;
+            if member_id != status.leader {
+                return Err(format!("the follower {member_id:x} has answered"));
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn assert_watches_begin_after_own_writes(client: &Client) {
     for round in 0..200 {
-        let written = put(&client, "key", "value").await.unwrap();
+        let written = put(client, "key", "value").await.unwrap();
         let request = WatchCreateRequest {
             key: "key".into(),
             ..WatchCreateRequest::default()

@@ -81,6 +81,8 @@ pub(crate) struct LastCheck {
     /// The random ID that a node's leader has drawn for its Raft term, see
     /// [`crate::cluster::terms`].
     pub term_id: Option<u64>,
+    /// Whether a node has declared that it is the leader.
+    pub is_leader: bool,
     /// Whether the connection was refused, so that nothing listens on the port.
     pub was_refused: bool,
     /// The service that the response names as its own.
@@ -406,6 +408,15 @@ impl Backend {
         self.last_check.lock().clone()
     }
 
+    /// Whether it was a working leader at its last health check.
+    #[must_use]
+    pub(crate) fn is_leader(&self) -> bool {
+        let check = self.last_check.lock();
+        check
+            .as_ref()
+            .is_some_and(|check| check.passed && check.is_leader)
+    }
+
     /// Records a health check. Returns whether it changed the state.
     pub(crate) fn record_check(&self, mut check: LastCheck) -> bool {
         if check.passed && self.port_doubted_at().is_some() {
@@ -535,6 +546,7 @@ mod tests {
             has_response: false,
             answers_checks_while_busy: false,
             term_id: None,
+            is_leader: false,
             was_refused: false,
             service: None,
         }

@@ -42,6 +42,8 @@ const CONCURRENT_HEADER: &str = "quorate-concurrent";
 const SERVICE_HEADER: &str = "quorate-service";
 /// The response header in which a node reports the ID of its Raft term, in hexadecimal.
 const TERM_ID_HEADER: &str = "quorate-term-id";
+/// The response header with which a node declares that it is the leader.
+const IS_LEADER_HEADER: &str = "quorate-is-leader";
 const READYZ: &str = "/readyz";
 
 /// How a server is checked.
@@ -58,6 +60,7 @@ struct ProbeResponse {
     status: StatusCode,
     answers_checks_while_busy: bool,
     term_id: Option<u64>,
+    is_leader: bool,
     service: Option<String>,
     /// When its head arrived.
     received_at: Instant,
@@ -163,6 +166,7 @@ impl Probe {
             answers_checks_while_busy: response
                 .is_some_and(|response| response.answers_checks_while_busy),
             term_id: response.and_then(|response| response.term_id),
+            is_leader: response.is_some_and(|response| response.is_leader),
             was_refused: outcome.was_refused,
             service: response.and_then(|response| response.service.clone()),
         }
@@ -229,6 +233,10 @@ impl Probe {
                 .headers()
                 .get(TERM_ID_HEADER)
                 .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok()),
+            is_leader: response
+                .headers()
+                .get(IS_LEADER_HEADER)
+                .is_some_and(|value| value == "1"),
             service: response
                 .headers()
                 .get(SERVICE_HEADER)

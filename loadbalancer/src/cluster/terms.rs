@@ -227,6 +227,7 @@ mod tests {
                 has_response: !word.ends_with('-'),
                 answers_checks_while_busy: false,
                 term_id: word[1..2].parse().ok(),
+                is_leader: false,
                 was_refused: false,
                 service: None,
             };

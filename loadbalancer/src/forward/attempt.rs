@@ -12,6 +12,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
+use kv_proto::Method as Rpc;
 use kv_proto::internals::hold::time_left;
 use kv_proto::internals::retry::{is_open_ended, method_of_path, retry_rule};
 
@@ -50,6 +51,8 @@ pub(crate) struct ClientRequest<'a> {
     pub is_idempotent: bool,
     /// Whether the request is a call to a node that can last indefinitely.
     pub is_open_ended: bool,
+    /// Whether the request goes to the leader first, instead of taking its turn.
+    pub prefers_leader: bool,
     /// How many failed attempts may have executed the request.
     pub executions: usize,
     /// Set for a call that waits while no node can serve it.
@@ -100,6 +103,9 @@ impl<'a> ClientRequest<'a> {
             is_idempotent: is_read_only || allows_resend,
             // Unlike `is_open_ended`, this also covers the `Watch` of gRPC's health service.
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
+            // etcdctl moves the leadership only through an endpoint whose status is that of the
+            // leader. The revision in the status would also go backwards between nodes.
+            prefers_leader: matches!(rpc, Some(Rpc::Status | Rpc::MoveLeader)),
             hold: rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers)),
             executions: 0,
             response_timeout: pool.response_timeout(),

@@ -77,6 +77,8 @@ pub(crate) async fn deliver(
     let mut picker = pool.picker_for_request(&request.parts, request.is_read_only);
     if let Some(client) = request.login_owner {
         picker.start_at(|backend| backend.http1.has_login_of(client));
+    } else if request.prefers_leader {
+        picker.start_at(Backend::is_leader);
     }
 
     let mut delivery = Delivery {

@@ -490,6 +490,7 @@ mod tests {
                     has_response: true,
                     answers_checks_while_busy: false,
                     term_id: None,
+                    is_leader: false,
                     was_refused: false,
                     service: None,
                 };

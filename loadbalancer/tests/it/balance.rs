@@ -1,5 +1,7 @@
 //! Distribution of requests, and what the balancer passes through.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};
@@ -31,6 +33,32 @@ async fn requests_on_one_connection_are_distributed_round_robin() {
         [100, 100, 100]
     );
     assert_eq!(fixture.pool(Kind::Node).requests, 300);
+}
+
+#[tokio::test]
+async fn the_status_and_a_leader_transfer_go_to_the_leader() {
+    let nodes = [
+        TestBackend::echo("a").await,
+        TestBackend::echo("b").await,
+        TestBackend::echo("c").await,
+    ];
+    nodes[1].is_leader.store(true, SeqCst);
+    let fixture = Fixture::with_nodes(&nodes.each_ref()).await;
+    let client = fixture.connect_http2().await;
+
+    for (method, expected_counts) in [
+        ("Status", [0, 3, 0]),
+        ("MoveLeader", [0, 6, 0]),
+        ("Defragment", [1, 7, 1]),
+    ] {
+        let path = format!("/etcdserverpb.Maintenance/{method}");
+        for _ in 0..3 {
+            client.call(&path, "x").await;
+        }
+
+        let counts = nodes.each_ref().map(TestBackend::request_count);
+        assert_eq!(counts, expected_counts, "{method}");
+    }
 }
 
 /// Sends one frame at a time and gets it back before the next, on a stream that stays open.

@@ -82,6 +82,8 @@ pub(crate) struct TestBackend {
     pub(crate) readyz_status: Arc<AtomicU16>,
     /// Whether /readyz declares that slow requests never delay it.
     pub(crate) is_concurrent: Arc<AtomicBool>,
+    /// Whether /readyz declares that it is the leader.
+    pub(crate) is_leader: Arc<AtomicBool>,
     pub(crate) requests: Arc<AtomicUsize>,
     stop: CancellationToken,
 }
@@ -97,12 +99,14 @@ impl TestBackend {
             addr: listener.local_addr().unwrap(),
             readyz_status: Arc::new(AtomicU16::new(200)),
             is_concurrent: Arc::default(),
+            is_leader: Arc::default(),
             requests: Arc::default(),
             stop: CancellationToken::new(),
         };
 
         let readyz_status = Arc::clone(&backend.readyz_status);
         let is_concurrent = Arc::clone(&backend.is_concurrent);
+        let is_leader = Arc::clone(&backend.is_leader);
         let requests = Arc::clone(&backend.requests);
         let handler: Handler = Arc::new(move |request| {
             if request.uri().path() == "/readyz" {
@@ -111,10 +115,12 @@ impl TestBackend {
                     status => StatusCode::from_u16(status).unwrap(),
                 };
                 let concurrent = u16::from(is_concurrent.load(SeqCst));
+                let leader = u16::from(is_leader.load(SeqCst));
                 return Box::pin(async move {
                     Response::builder()
                         .status(status)
                         .header("quorate-concurrent", concurrent)
+                        .header("quorate-is-leader", leader)
                         .body(full_body("[-] leader: none\n"))
                         .unwrap()
                 });

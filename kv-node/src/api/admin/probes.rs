@@ -66,6 +66,8 @@ const NON_LEARNER_CHECK: &str = "non_learner";
 /// cluster from one that runs on copies of its disks. They rely on the ID being read after the
 /// linearizable read.
 const TERM_ID_HEADER: &str = "quorate-term-id";
+/// The header of `/readyz` that only the leader sends. Balancers use it to find the leader.
+const IS_LEADER_HEADER: &str = "quorate-is-leader";
 
 /// The operational endpoints.
 pub(in crate::api) fn router() -> Router<Api> {
@@ -232,9 +234,14 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
     };
 
     // The ID is 0 while this node follows no leader whose term has an ID.
-    let term_id = api.node().inner.peer_logs.history().followed_term_id();
-    let header = (term_id != 0).then(|| [(TERM_ID_HEADER, format!("{term_id:x}"))]);
-    (header, respond_with_checks(checks, name, &uri)).into_response()
+    let node = api.node();
+    let term_id = node.inner.peer_logs.history().followed_term_id();
+    let term_header = (term_id != 0).then(|| [(TERM_ID_HEADER, format!("{term_id:x}"))]);
+    let is_leader = node.leader() == Some(node.identity().member_id);
+    let leader_header = is_leader.then_some([(IS_LEADER_HEADER, "1")]);
+
+    let response = respond_with_checks(checks, name, &uri);
+    (term_header, leader_header, response).into_response()
 }
 
 /// The readiness checks: the node's own checks and test reads.
