@@ -30,6 +30,11 @@ class Credentials:
     cert: Path
     key: Path
 
+    @classmethod
+    def from_folder(cls, certs: Path, name: str) -> "Credentials":
+        """A certificate that `quorate certs` has written, such as `client` or `user-root`."""
+        return cls(certs / "client-ca.pem", certs / f"{name}.pem", certs / f"{name}-key.pem")
+
     @property
     def flags(self) -> Flags:
         return {"cacert": self.ca, "cert": self.cert, "key": self.key}

@@ -16,6 +16,7 @@ from typing import Any
 
 from failover.commands import Commands
 from launcher import membership
+from launcher.certificates import node_tls_flags, server_tls_flags
 from launcher.client import Client, tls_context
 from launcher.cluster import Cluster
 from launcher.node import CALL_SECONDS_MAX, Credentials, Flags, Node, flag_arguments
@@ -126,9 +127,9 @@ class System:
         command = [str(self.commands.program), "certs", str(self._certs), f"--host={HOST}"]
         output_of(command, self.commands.environment)
 
-        self._root = self._credentials("user-root")
+        self._root = FutureCredentials.from_folder(self._certs, "user-root")
         # This certificate has no common name, so it identifies no user.
-        self._anonymous = self._credentials("client")
+        self._anonymous = FutureCredentials.from_folder(self._certs, "client")
         for node in self.cluster.nodes:
             node.credentials = self._root
 
@@ -190,13 +191,9 @@ class System:
     def _node_flags(self) -> Flags:
         return {
             **self._settings,
-            **self._server_tls_flags(),
-            "client-cert-auth": "true",
-            "peer-cert-file": self._certs / "peer.pem",
-            "peer-key-file": self._certs / "peer-key.pem",
-            "peer-trusted-ca-file": self._certs / "peer-ca.pem",
+            **node_tls_flags(self._certs),
+            "client-crl-file": self._certs / "client-crl.pem",
             "peer-crl-file": self._certs / "peer-crl.pem",
-            "peer-client-cert-auth": "true",
             "backup-dir": self.directories["backups"],
             "archive": self.directories["archive"].as_uri(),
         }
@@ -204,7 +201,8 @@ class System:
     def _start_balancer(self, store_port: int, web_port: int) -> None:
         stats_port = self.processes.reserve_port()
         flags = {
-            **self._server_tls_flags(),
+            **server_tls_flags(self._certs),
+            "client-crl-file": self._certs / "client-crl.pem",
             "listen-client": f"{HOST}:{store_port}",
             "listen-http": f"{HOST}:{web_port}",
             "listen-stats": f"{HOST}:{stats_port}",
@@ -237,20 +235,6 @@ class System:
             f"{server.process.name} is ready",
             lambda: server.get("/readyz") is not None,
             POLL_SECONDS,
-        )
-
-    def _server_tls_flags(self) -> Flags:
-        return {
-            "cert-file": self._certs / "server.pem",
-            "key-file": self._certs / "server-key.pem",
-            "trusted-ca-file": self._certs / "client-ca.pem",
-            "client-crl-file": self._certs / "client-crl.pem",
-        }
-
-    def _credentials(self, name: str) -> Credentials:
-        certs = self._certs
-        return FutureCredentials(
-            certs / "client-ca.pem", certs / f"{name}.pem", certs / f"{name}-key.pem"
         )
 
 

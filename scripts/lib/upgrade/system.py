@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from failover.commands import Commands
+from launcher.certificates import node_tls_flags, server_tls_flags
 from launcher.client import Client
 from launcher.minio import Minio
 from launcher.node import CALL_SECONDS_MAX, Credentials, Flags, Node, flag_arguments
@@ -49,9 +50,9 @@ class System:
 
         self._certs = processes.folder / "certs"
         output_of([build.program, "certs", self._certs, f"--host={HOST}"])
-        self._root = self._credentials("user-root")
+        self._root = Credentials.from_folder(self._certs, "user-root")
         # This certificate has no common name, so it identifies no user.
-        self.anonymous = self._credentials("client")
+        self.anonymous = Credentials.from_folder(self._certs, "client")
 
         self.primary = self.create_site("east", NODE_COUNT)
         self.standby = self.create_site("west", NODE_COUNT)
@@ -74,15 +75,7 @@ class System:
     def create_site(self, name: str, size: int) -> Site:
         """Its nodes will run the same build as the command line."""
         site = Site(self.processes, ["node"], [f"{name}{number + 1}" for number in range(size)])
-        site.flags = {
-            **NODE_TIMING,
-            **self._server_tls_flags(),
-            "client-cert-auth": "true",
-            "peer-cert-file": self._certs / "peer.pem",
-            "peer-key-file": self._certs / "peer-key.pem",
-            "peer-trusted-ca-file": self._certs / "peer-ca.pem",
-            "peer-client-cert-auth": "true",
-        }
+        site.flags = NODE_TIMING | node_tls_flags(self._certs)
 
         for node in site.nodes:
             node.credentials = self._root
@@ -176,7 +169,7 @@ class System:
     def _balancer_flags(self) -> Flags:
         return {
             **BALANCER_TIMING,
-            **self._server_tls_flags(),
+            **server_tls_flags(self._certs),
             "listen-client": f"{HOST}:{self.store_port}",
             "listen-http": f"{HOST}:{self.web_port}",
             "listen-stats": f"{HOST}:{self._stats_port}",
@@ -198,19 +191,6 @@ class System:
     def _wait_until_ready(self, name: str, port: int, path: str) -> None:
         client = Client(port, tls=None, timeout_seconds=CALL_SECONDS_MAX)
         self.processes.wait_until(f"{name} is ready", lambda: client.call_once("GET", path).is_ok)
-
-    def _server_tls_flags(self) -> Flags:
-        return {
-            "cert-file": self._certs / "server.pem",
-            "key-file": self._certs / "server-key.pem",
-            "trusted-ca-file": self._certs / "client-ca.pem",
-        }
-
-    def _credentials(self, name: str) -> Credentials:
-        certs = self._certs
-        return Credentials(
-            certs / "client-ca.pem", certs / f"{name}.pem", certs / f"{name}-key.pem"
-        )
 
 
 def commands_to_enable_authentication() -> list[list[str]]:

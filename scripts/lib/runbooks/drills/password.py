@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from launcher.certificates import node_tls_flags
 from launcher.node import Credentials, Flags, Node
 from launcher.processes import HOST
 
@@ -73,24 +74,12 @@ def _create_cluster_with_tls(drill: Drill) -> DrillCluster:
     """Creates a cluster that requires certificates. Commands use that of the user `shop`."""
     certs = drill.folder / "certs"
     drill.run_shell(f"quorate certs certs --host {HOST} --user shop")
-    flags: Flags = {
-        "cert-file": certs / "server.pem",
-        "key-file": certs / "server-key.pem",
-        "trusted-ca-file": certs / "client-ca.pem",
-    }
-    flags |= {
-        "peer-cert-file": certs / "peer.pem",
-        "peer-key-file": certs / "peer-key.pem",
-        "peer-trusted-ca-file": certs / "peer-ca.pem",
-    }
     cluster = drill.create_cluster(
-        flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"},
+        node_tls_flags(certs),
         has_applications=False,
     )
 
-    credentials = Credentials(
-        certs / "client-ca.pem", certs / "user-shop.pem", certs / "user-shop-key.pem"
-    )
+    credentials = Credentials.from_folder(certs, "user-shop")
     for node in cluster.nodes:
         node.credentials = credentials
     drill.env |= {f"ETCDCTL_{name.upper()}": str(path) for name, path in credentials.flags.items()}
