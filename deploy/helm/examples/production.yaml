@@ -7,6 +7,7 @@ auth:
     certFilename: server.pem
     certKeyFilename: server-key.pem
     caFilename: client-ca.pem
+    crlFilename: client-crl.pem
     clientCertFilename: client.pem
     clientKeyFilename: client-key.pem
   peer:
@@ -16,6 +17,7 @@ auth:
     certFilename: peer.pem
     certKeyFilename: peer-key.pem
     caFilename: peer-ca.pem
+    crlFilename: peer-crl.pem
 autoCompactionMode: periodic
 autoCompactionRetention: 1h
 disasterRecovery:

@@ -95,6 +95,8 @@ auth:
     enableAuthentication: false
     # Default: ca.crt.
     caFilename: ""
+    # The revocation lists that nodes apply to each other.
+    crlFilename: ""
 
 persistence:
   enabled: true

@@ -60,6 +60,10 @@ class Values(unittest.TestCase):
         for cause in causes.values():
             self.assertIn(cause, refusal)
 
+    def test_a_revocation_list_for_peers_needs_their_certificates(self) -> None:
+        refusal = dry_run_install("auth.peer.crlFilename=crl").stderr
+        self.assertIn("nodes do not verify each other", refusal)
+
     def test_a_misspelt_value_is_refused(self):
         self.assertIn("secureTransprot", dry_run_install("auth.client.secureTransprot=true").stderr)
 

@@ -19,8 +19,15 @@ from .release import Release, is_ready
 from .trial import Trial
 
 PEM_FILES_BY_SECRET = {
-    "quorate-client-tls": ["client-ca", "server", "server-key", "client", "client-key"],
-    "quorate-peer-tls": ["peer-ca", "peer", "peer-key"],
+    "quorate-client-tls": [
+        "client-ca",
+        "client-crl",
+        "server",
+        "server-key",
+        "client",
+        "client-key",
+    ],
+    "quorate-peer-tls": ["peer-ca", "peer-crl", "peer", "peer-key"],
 }
 WEB_PORT = 8080
 

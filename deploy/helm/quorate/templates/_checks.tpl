@@ -59,6 +59,9 @@ auth.{{ $kind }}.useAutoTLS: self-signed certificates exclude enableAuthenticati
 {{- if and $auth.client.crlFilename (not (include "quorate.verifiesClients" .)) }}
 auth.client.crlFilename: clients present no certificates, so none would be rejected. Set auth.client.enableAuthentication.
 {{- end }}
+{{- if and $auth.peer.crlFilename (not (include "quorate.hasCertificates" $auth.peer)) }}
+auth.peer.crlFilename: nodes do not verify each other, so none would be rejected. Set auth.peer.secureTransport and existingSecret.
+{{- end }}
 {{- if and ($auth.tls).enabled (not $auth.client.secureTransport) }}
 auth.tls.enabled: APISIX would use TLS, and the nodes would not. Set auth.client.secureTransport.
 {{- end }}

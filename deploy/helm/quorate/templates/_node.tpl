@@ -51,6 +51,9 @@
 - {name: QUORATE_PEER_KEY_FILE, value: /certs/peer/peer-key.pem}
 - {name: QUORATE_PEER_TRUSTED_CA_FILE, value: /certs/peer/peer-ca.pem}
 - {name: QUORATE_PEER_CLIENT_CERT_AUTH, value: "true"}
+{{- if $auth.peer.crlFilename }}
+- {name: QUORATE_PEER_CRL_FILE, value: /certs/peer/peer-crl.pem}
+{{- end }}
 {{- else if $auth.peer.secureTransport }}
 - {name: QUORATE_PEER_AUTO_TLS, value: "true"}
 {{- end }}
@@ -208,6 +211,9 @@ volumeMounts:
       - {key: {{ quote $auth.peer.certFilename }}, path: peer.pem}
       - {key: {{ quote $auth.peer.certKeyFilename }}, path: peer-key.pem}
       - {key: {{ $auth.peer.caFilename | default "ca.crt" | quote }}, path: peer-ca.pem}
+      {{- with $auth.peer.crlFilename }}
+      - {key: {{ quote . }}, path: peer-crl.pem}
+      {{- end }}
 {{- end }}
 {{- if include "quorate.signsTokens" . }}
 - name: token-key
