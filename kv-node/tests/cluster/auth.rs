@@ -3,15 +3,19 @@
 use kv_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, PutRequest, RangeRequest,
-    auth_client::AuthClient, kv_client::KvClient,
+    AuthUserGrantRoleRequest, AuthenticateRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    WatchRequest, auth_client::AuthClient, kv_client::KvClient, watch_client::WatchClient,
+    watch_request::RequestUnion,
 };
 use tonic::{
     Code, Request, Status,
     transport::{Channel, Endpoint},
 };
 
-use super::*;
+use super::{
+    network::{LinkState, TestNetwork, peer_port},
+    *,
+};
 
 /// The code with which a request without a token is rejected, as in etcd.
 const MISSING_TOKEN: Code = Code::InvalidArgument;
@@ -86,6 +90,25 @@ impl Client {
         response.map(drop).map_err(|status| status.code())
     }
 
+    /// Creates a watch. The error is the reason for its rejection.
+    async fn watch(&self) -> Result<(), String> {
+        let create = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+                key: "app".into(),
+                ..WatchCreateRequest::default()
+            })),
+        };
+        let requests = self.request(futures::stream::iter([create]));
+        let responses = WatchClient::new(self.channel()).watch(requests).await;
+
+        let mut responses = responses.unwrap().into_inner();
+        let created = responses.message().await.unwrap().unwrap();
+        if created.canceled {
+            return Err(created.cancel_reason);
+        }
+        Ok(())
+    }
+
     pub(super) fn auth(&self) -> AuthClient<Channel> {
         AuthClient::new(self.channel.clone())
     }
@@ -110,7 +133,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Lets the role `app` read and write the key `app`, which `put` and `get` use.
+    /// Lets the role `app` read and write the key `app`, which `put`, `get` and `watch` use.
     pub(super) async fn grant_app_permission(&self) {
         let request = AuthRoleGrantPermissionRequest {
             name: "app".into(),
@@ -219,6 +242,48 @@ async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
         assert_eq!(client.with_token(&alice).put().await, Ok(()));
         assert_eq!(client.get().await, Err(MISSING_TOKEN));
     }
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_follower_accepts_a_watch_right_after_its_permission_was_granted() {
+    let network = TestNetwork::default();
+    let launcher = Launcher::new(3).with_network(&network);
+    let nodes = launcher.start_cluster().await;
+    nodes[0].put("first", "").await;
+    let leader_index = wait_for_leader(&nodes).await;
+    let leader = &launcher.machines[leader_index];
+    let follower = &launcher.machines[(leader_index + 1) % 3];
+
+    let client = Client::new(leader);
+    enable_auth(&client).await;
+    let root = client.with_token(&client.login("root", "root's").await);
+    let alice = Client::new(follower).with_token(&client.login("alice", "alice's").await);
+    assert_eq!(alice.get().await, Err(Code::PermissionDenied));
+    let reason = alice.watch().await.unwrap_err();
+    assert!(reason.ends_with("permission denied"), "{reason}");
+
+    // The follower receives no entries, but can still call the leader.
+    let (leader_port, follower_port) = (peer_port(leader), peer_port(follower));
+    network.set_rule(move |from, to| {
+        if (from, to) == (leader_port, follower_port) {
+            LinkState::Stalled
+        } else {
+            LinkState::Open
+        }
+    });
+    root.grant_app_permission().await;
+
+    let sent_bytes = network.sent_bytes(leader_port);
+    let heal_after_call = async {
+        wait_until("a call to the leader", || {
+            network.sent_bytes(leader_port) > sent_bytes
+        })
+        .await;
+        network.heal();
+    };
+    let (watch, ()) = tokio::join!(alice.watch(), heal_after_call);
+    assert_eq!(watch, Ok(()));
     stop_all(nodes).await;
 }
 

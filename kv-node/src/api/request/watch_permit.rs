@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_core::{AuthError, Caller, internals::AccessRequest};
+use kv_core::{AuthError, Caller, Error, internals::AccessRequest};
 use tokio::sync::watch;
 
 use super::session::Session;
@@ -34,7 +34,15 @@ impl WatchPermit {
         session: &Session,
         watched_keys: &Interest,
     ) -> Result<WatchPermit, ApiError> {
-        let result = WatchPermit::acquire(session, watched_keys).await;
+        let mut result = WatchPermit::acquire(session, watched_keys).await;
+        // Clients do not retry a refused watch, and this node may lack a grant that another one has
+        // acknowledged.
+        if matches!(result, Err(ApiError::Refused(Error::Auth(_))))
+            && Box::pin(try_catch_up(session)).await
+        {
+            result = Box::pin(WatchPermit::acquire(session, watched_keys)).await;
+        }
+
         session
             .audit_context()
             .record_read("watch", watched_keys.range(), result.as_ref().err());
@@ -90,6 +98,12 @@ impl WatchPermit {
             Some(AccountEnd::Replaced) => Err(ApiError::LoginRequired),
         }
     }
+}
+
+/// Whether this node has caught up with its cluster. It does not wait for an election, which would
+/// hold up the other watches of the stream.
+async fn try_catch_up(session: &Session) -> bool {
+    session.node().leader().is_some() && session.read_barrier().await.is_ok()
 }
 
 /// Notifies a stream of changes to users and roles, after which it must recheck its permits. Create
