@@ -7,6 +7,9 @@
 //!
 //! Even at the address of an old member, a recovered cluster does not count as a successor while
 //! the member from whose data it was created (the survivor) still responds.
+//!
+//! A cluster of one has no peers to call. If the operator has returned to the data that it had
+//! fenced, its member finds the successor at startup, at the addresses in its flags.
 
 use std::time::Duration;
 
@@ -68,13 +71,18 @@ fn is_replaced(
 
     match predecessor.survivor_id {
         Some(survivor_id) => is_missing(identity, survivor_id, responses),
-        // The data did not come from a member of this cluster. If all members respond, the new
-        // cluster has not replaced any of them.
-        None => identity
-            .members
-            .keys()
-            .any(|id| is_missing(identity, *id, responses)),
+        // The data did not come from a member of this cluster. If it has other members and all
+        // of them respond, the new cluster has not replaced any.
+        None => {
+            let mut member_ids = identity.members.keys();
+            is_only_member(identity) || member_ids.any(|id| is_missing(identity, *id, responses))
+        }
     }
+}
+
+/// Whether this node's cluster has no other member.
+pub(crate) fn is_only_member(identity: &Identity) -> bool {
+    identity.members.len() == 1 && identity.members.contains_key(&identity.node_id)
 }
 
 /// Whether another member has not responded. A removed member is not missing: a recovery from its
@@ -141,6 +149,21 @@ mod tests {
             find_successor(&old_member(LOCAL_MEMBER), &responses),
             Some(NEW_CLUSTER)
         );
+    }
+
+    #[test]
+    fn an_only_member_is_fenced_by_a_return_to_old_data_but_not_by_its_own_copy() {
+        let mut identity = old_member(LOCAL_MEMBER);
+        identity.members.retain(|id, _| *id == LOCAL_MEMBER);
+
+        for (survivor_id, expected) in [
+            (None, Some(NEW_CLUSTER)),
+            (Some(LOCAL_MEMBER), None),
+            (Some(REMOVED_MEMBER), None),
+        ] {
+            let responses = [hello_from_recovered(OLD_CLUSTER, survivor_id)];
+            assert_eq!(find_successor(&identity, &responses), expected);
+        }
     }
 
     #[test]

@@ -56,6 +56,28 @@ async fn assert_fenced(fixture: &mut ForkFixture, index: usize) {
     );
 }
 
+/// Recovers from the fenced second member, and checks that this fences the first one, which is a
+/// stopped cluster of one from an earlier recovery.
+async fn assert_return_to_old_data_fences_successor(fixture: &mut ForkFixture) {
+    let old_dir = fixture.move_data_dir_aside(1).await;
+    let line = format!(
+        "quorate recover {} --lost n1,n3 --into {} --yes",
+        old_dir.display(),
+        fixture.data_dir(1).display()
+    );
+    fixture.run_on_member(1, &line).await;
+
+    let readyz_url = format!("{}/readyz", fixture.url(1));
+    fixture.cluster.nodes[1].start_or_restart();
+    fixture.cluster.nodes[1]
+        .wait_until_url_succeeds(&readyz_url)
+        .await;
+
+    fixture.cluster.nodes[0].start_or_restart();
+    assert_fenced(fixture, 0).await;
+    assert_eq!(fixture.read_pairs(fixture.url(1)).await, "old=1");
+}
+
 /// A cluster with `old=1` that the first member has created alone, and the second one has joined.
 async fn grow_to_two_members() -> ForkFixture {
     let node_count = 2;
@@ -93,6 +115,20 @@ async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_da
     assert_fenced(&mut fixture, 1).await;
     let pairs_on_disk = fixture.salvage_pairs(fixture.data_dir(1)).await;
     assert_eq!(pairs_on_disk, "old=1");
+
+    assert_return_to_old_data_fences_successor(&mut fixture).await;
+}
+
+#[tokio::test]
+async fn a_return_to_old_data_fences_a_cluster_of_one_with_static_flags() {
+    let mut fixture = start_with_old_key(Launcher::new(3)).await;
+    fixture.cluster.kill_all();
+    recover_in_place(&mut fixture).await;
+    fixture.cluster.nodes[1].start_or_restart();
+    assert_fenced(&mut fixture, 1).await;
+
+    fixture.cluster.nodes[0].kill();
+    assert_return_to_old_data_fences_successor(&mut fixture).await;
 }
 
 #[tokio::test]

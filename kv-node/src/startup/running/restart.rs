@@ -50,8 +50,10 @@ impl Running {
         );
 
         // Unlike a static list, discovery says where the members are now. After containers have
-        // been recreated at new addresses, there is no other way to find them.
-        if !matches!(self.settings.bootstrap, Bootstrap::Static { .. }) {
+        // been recreated at new addresses, there is no other way to find them. A cluster of one
+        // knows no addresses but those in its flags.
+        let has_discovery = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
+        if has_discovery || fencing::is_only_member(&identity) {
             responses.extend(listed_peers.iter().map(|(_, hello)| hello.clone()));
         }
         if let Some(successor) = fencing::find_successor(&identity, &responses) {
