@@ -72,8 +72,8 @@ impl Trend {
             .find(|sample| now.at - sample.at >= min_age)
     }
 
-    /// The lower of the growth rates over all samples and over `RECENT_GROWTH_WINDOW`, so that only
-    /// sustained growth counts. The rates are 0 until that window has passed.
+    /// The lower of the growth rates over all samples and of late, so that only sustained growth
+    /// counts. The rates are 0 until `RECENT_GROWTH_WINDOW` has passed.
     pub(in crate::overview) fn growth(&self, now: &TrendSample) -> GrowthRates {
         let (Some(oldest), Some(recent)) = (
             self.0.front(),
@@ -82,22 +82,33 @@ impl Trend {
             return GrowthRates::default();
         };
 
-        let growth_per_s = |bytes: fn(&TrendSample) -> Option<f64>| {
-            let rate_since = |earlier: &TrendSample| {
-                Some((bytes(now)? - bytes(earlier)?) / (now.at - earlier.at).as_secs_f64())
-            };
-            match (rate_since(oldest), rate_since(recent)) {
-                (Some(overall), Some(recently)) => overall.min(recently).max(0.0),
-                _ => 0.0,
-            }
-        };
-
+        let store_rate = store_growth(oldest, now).min(store_growth(recent, now));
+        let disk_rate = disk_growth(oldest, now).min(self.steady_disk_growth(now));
         GrowthRates {
             observed_ms: millis(now.at - oldest.at),
-            store_bytes_per_s: growth_per_s(|sample| Some(sample.used_bytes as f64)),
-            // Disk usage grows as fast as the free space shrinks.
-            disk_bytes_per_s: growth_per_s(|sample| Some(-(sample.free_bytes? as f64))),
+            store_bytes_per_s: store_rate.max(0.0),
+            disk_bytes_per_s: disk_rate.max(0.0),
         }
+    }
+
+    /// The bytes per second of disk usage that has grown without interruption until now, averaged
+    /// over all samples. Other programs write in bursts, which would switch a forecast on and off.
+    ///
+    /// The samples are divided into windows of `RECENT_GROWTH_WINDOW`. A run of the latest windows
+    /// counts with the rate of its slowest one, and the run with the most growth is chosen.
+    fn steady_disk_growth(&self, now: &TrendSample) -> f64 {
+        let mut end = now;
+        let mut window_count = 0.0_f64;
+        let mut slowest_rate = f64::INFINITY;
+        let mut largest_growth = 0.0_f64;
+        while let Some(start) = self.sample_before(end, RECENT_GROWTH_WINDOW) {
+            window_count += 1.0;
+            slowest_rate = slowest_rate.min(disk_growth(start, end));
+            largest_growth = largest_growth.max(slowest_rate * window_count);
+            end = start;
+        }
+
+        largest_growth / window_count.max(1.0)
     }
 
     /// The percentage of recent cgroup CPU periods in which the process was throttled.
@@ -154,6 +165,19 @@ impl Trend {
     }
 }
 
+/// The growth of the store between two samples, in bytes per second.
+fn store_growth(start: &TrendSample, end: &TrendSample) -> f64 {
+    (end.used_bytes as f64 - start.used_bytes as f64) / (end.at - start.at).as_secs_f64()
+}
+
+/// How fast the free space has shrunk between two samples, in bytes per second; 0 if it is unknown.
+fn disk_growth(start: &TrendSample, end: &TrendSample) -> f64 {
+    let (Some(before), Some(after)) = (start.free_bytes, end.free_bytes) else {
+        return 0.0;
+    };
+    (before as f64 - after as f64) / (end.at - start.at).as_secs_f64()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,6 +226,27 @@ mod tests {
         assert!(
             growth(9000, |second| 100 * (second % 3600)).0 < 1.0,
             "hourly compactions"
+        );
+    }
+
+    #[test]
+    fn disk_growth_counts_only_what_is_uninterrupted() {
+        let disk_growth = |seconds, counter_at: fn(u64) -> u64| {
+            let (trend, now) = build_trend(seconds, counter_at);
+            trend.growth(&now).disk_bytes_per_s
+        };
+
+        // Slow growth, and a burst in the last minute of every five.
+        let with_bursts: fn(u64) -> u64 =
+            |second| second + 600 * (second / 300) + 10 * (second % 300).saturating_sub(240);
+        for seconds in (3300..=3600).step_by(60) {
+            assert_eq!(disk_growth(seconds, with_bursts), 2.0, "after {seconds} s");
+        }
+
+        assert_eq!(
+            disk_growth(3600, |second| 6 * second.saturating_sub(3000)),
+            2.0,
+            "growth that began ten minutes ago"
         );
     }
 
