@@ -199,7 +199,7 @@ kv_serve::metric_table! {
     OS_FD_USED: Gauge[] = "os_fd_used",
         "Open file descriptors.";
 
-    PROCESS_CPU: Gauge[] = "process_cpu_seconds_total",
+    PROCESS_CPU: Counter[] = "process_cpu_seconds_total",
         "Total user and system CPU time in seconds.";
 
     PROCESS_MAX_FDS: Gauge[] = "process_max_fds",

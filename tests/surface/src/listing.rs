@@ -19,6 +19,16 @@ use crate::{shapes, unpublished};
 const WRITE_VARIABLE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
 
+/// Released entries that were wrong results, each with the entry that is required in its place.
+const CORRECTIONS: [(&str, &str); 1] = [
+    // It only grows, and is a counter in etcd and in Prometheus' client libraries. Collectors that
+    // go by the type compute no rate for a gauge.
+    (
+        "node process_cpu_seconds_total gauge",
+        "node process_cpu_seconds_total counter",
+    ),
+];
+
 /// Checks that `current` consists of exactly the entries of all releases and the listed unreleased
 /// additions. If `QUORATE_SURFACE_WRITE` is set, writes a listing instead.
 ///
@@ -177,7 +187,8 @@ impl Listings {
     fn read_releases(&self, kind: Kind) -> anyhow::Result<Releases> {
         let mut releases = Releases::default();
         for version in self.versions()? {
-            let entries = releases.expand(read_listing(&self.releases.join(&version), kind)?);
+            let listing = read_listing(&self.releases.join(&version), kind)?;
+            let entries = releases.expand(apply_corrections(listing));
             if !entries.is_empty() {
                 releases.entries_by_version.push((version, entries));
             }
@@ -218,6 +229,15 @@ impl Releases {
         self.entries.extend(entries.iter().cloned());
         entries
     }
+}
+
+fn apply_corrections(mut listing: Entries) -> Entries {
+    for (wrong, correct) in CORRECTIONS {
+        if listing.remove(wrong) {
+            listing.insert(correct.to_owned());
+        }
+    }
+    listing
 }
 
 /// A key that sorts 0.1.9 before 0.1.10, and 0.2.0-rc1 before 0.2.0.
@@ -336,6 +356,22 @@ mod tests {
             expected
         );
         assert!(!dir.path().join("releases/3").exists());
+    }
+
+    #[test]
+    fn a_corrected_entry_is_required_in_place_of_the_released_one() {
+        let [(wrong, correct)] = CORRECTIONS;
+        let dir = tempfile::tempdir().unwrap();
+        let listings = Listings::new(dir.path());
+        let released = Entries::from([wrong.to_owned()]);
+        create_listing(&listings.releases.join("1"), Kind::Metrics, &released).unwrap();
+
+        let corrected = Entries::from([correct.to_owned()]);
+        listings.compare(Kind::Metrics, &corrected).unwrap();
+        assert_eq!(
+            error_details(listings.compare(Kind::Metrics, &released)),
+            [format!("  1/metrics.txt: {correct}")]
+        );
     }
 
     #[test]

@@ -133,6 +133,7 @@ impl Metrics {
     pub(super) fn render(&self, node: &Node) -> String {
         self.gauges.update(node);
         let mut page = self.recorder.handle().render();
+        page.push_str(&process::render_cpu_time());
         page.push_str(&members::render(node, &self.alarms));
         page.push_str(&quotas::render(node));
         page.push_str(&process_metrics::render());

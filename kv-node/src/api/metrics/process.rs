@@ -1,7 +1,7 @@
 //! Metrics of this process from the operating system, with the names that Prometheus clients
 //! usually use.
 //!
-//! The values are read from `/proc` at each scrape. If that fails, a metric keeps its last value.
+//! The values are read from `/proc` at each scrape. If that fails, a gauge keeps its last value.
 
 use std::fs;
 
@@ -20,7 +20,6 @@ pub(super) struct ProcessGauges {
     /// Both file descriptor metrics are exported twice: under Prometheus's name and under etcd's.
     open_fds: [Gauge; 2],
     max_fds: [Gauge; 2],
-    cpu_seconds: Gauge,
 }
 
 impl ProcessGauges {
@@ -36,7 +35,6 @@ impl ProcessGauges {
                 catalog::PROCESS_MAX_FDS.handle(),
                 catalog::OS_FD_LIMIT.handle(),
             ],
-            cpu_seconds: catalog::PROCESS_CPU.handle(),
         }
     }
 
@@ -58,9 +56,6 @@ impl ProcessGauges {
                 .iter()
                 .for_each(|gauge| set_if_known(gauge, max));
         }
-        if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-            set_if_known(&self.cpu_seconds, cpu_seconds(&stat));
-        }
 
         // Do not count the file descriptor that is opened to read the directory.
         let open = fs::read_dir("/proc/self/fd").ok();
@@ -69,6 +64,20 @@ impl ProcessGauges {
             .iter()
             .for_each(|gauge| set_if_known(gauge, open));
     }
+}
+
+/// The counter of CPU time as text, because those of a recorder cannot hold fractions. Empty if the
+/// time is unknown: a 0 would look like a restart.
+pub(super) fn render_cpu_time() -> String {
+    let name = catalog::PROCESS_CPU.name();
+    let info = catalog::METRICS.iter().find(|info| info.name == name);
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let (Some(info), Some(seconds)) = (info, cpu_seconds(&stat)) else {
+        return String::new();
+    };
+
+    let (help, kind) = (info.help, info.kind.as_str());
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {seconds}\n\n")
 }
 
 fn set_if_known(gauge: &Gauge, value: Option<f64>) {
@@ -141,6 +150,14 @@ mod tests {
             )
             .is_none_or(|max| max > 0.0)
         );
-        assert!(cpu_seconds(&fs::read_to_string("/proc/self/stat").unwrap()).is_some());
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    fn cpu_time_is_a_counter() {
+        let text = render_cpu_time();
+        let start = "# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total ";
+        let (_, seconds) = text.split_once(start).unwrap();
+        assert!(seconds.trim_end().parse::<f64>().is_ok(), "{text}");
     }
 }
