@@ -30,7 +30,7 @@ use tonic::{
 };
 
 use crate::api_server::harness::TestServer;
-use crate::common::{TEST_TIMEOUT, wait_until};
+use crate::common::{Launcher, TEST_TIMEOUT, wait_until, wait_until_ready};
 
 /// A client with one watch stream, and its transcript. Revisions are relative to the start of the
 /// stream.

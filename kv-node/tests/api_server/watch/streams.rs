@@ -335,3 +335,35 @@ async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
     assert!(received.iter().all(|response| response.events.len() == 1));
     server.stop().await;
 }
+
+/// The test calls the port's service directly, because a socket is not always ready.
+#[tokio::test]
+async fn a_flood_of_requests_lets_other_tasks_run() {
+    const REQUESTS_MAX: usize = 100_000;
+    let launcher = Launcher::new(1);
+    let test_node = launcher.start(0).await;
+    wait_until_ready(&launcher.machines[0].client_address).await;
+
+    // Requests that get no response, until a task that the first one spawns has run. The runtime
+    // has one thread, so the stream must yield for that.
+    let mut other_task = None;
+    let flood = (0..).map_while(move |count: usize| {
+        assert!(count < REQUESTS_MAX, "no other task has run");
+        let task = other_task.get_or_insert_with(|| tokio::spawn(async {}));
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 7 });
+        (!task.is_finished()).then_some(cancel)
+    });
+    let requests = flood
+        .chain([RequestUnion::CreateRequest(watch_key("a"))])
+        .map(|request| WatchRequest {
+            request_union: Some(request),
+        });
+
+    let mut client = WatchClient::new(test_node.running.clients());
+    let responses = client.watch(stream::iter(requests)).await;
+    let mut responses = responses.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+
+    drop((client, responses));
+    test_node.stop().await;
+}
