@@ -27,6 +27,7 @@ use super::{
     POLL_INTERVAL, RunningNode, TestCluster, World, deadline, simulate, stop_all, wait_for_leader,
     wait_until, wait_until_converged,
 };
+use crate::link_faults::LinkFault;
 
 /// The shortest time that `--reap-after` accepts.
 const REAP_AFTER: Duration = Duration::from_secs(5);
@@ -468,6 +469,43 @@ fn cluster_resizes_under_load_and_departed_member_rejoins_with_new_id() {
         assert!(!original_ids.contains(&rejoined.id()));
         assert!(rejoined.get("three-five/0").await.is_some());
         nodes.push(rejoined);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_leader_leaves_although_its_successor_hears_late_from_the_learner() {
+    simulate(async |world| {
+        let (machine_count, initial_members) = (4, 3);
+        let cluster = cluster_with_reaping(world, machine_count, initial_members);
+        let mut nodes = cluster.bootstrap().await;
+        let learner = 3;
+        nodes.push(cluster.start(learner).await);
+        wait_for_members(&nodes, &["n0", "n1", "n2", "n3"], Voters(3)).await;
+        nodes[0]
+            .wait_for_report("healthy members", |report| {
+                let mut members = report.members.iter();
+                let is_healthy = members.all(|member| member.health == MemberHealth::Healthy);
+                is_healthy.then_some(())
+            })
+            .await;
+
+        // The request to leave reaches the next leader before the learner's first response.
+        let leader = wait_for_leader(&nodes).await;
+        let leaving = nodes.remove(leader);
+        for voter in (0..initial_members).filter(|host| *host != leaving.host()) {
+            let latency = LinkFault::Far { ms: 40 };
+            cluster.net.set_link_fault((learner, voter), latency);
+        }
+        assert!(leaving.running.leave(&leaving.node).await);
+        leaving.stop().await;
+
+        wait_until("the learner has replaced the leader", || {
+            nodes
+                .iter()
+                .all(|server| server.node.members().len() == 3 && server.node.voters() == 3)
+        })
+        .await;
         stop_all(nodes).await;
     });
 }
