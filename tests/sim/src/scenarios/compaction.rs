@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use kv_core::{
+    Command, StandbyChange,
+    internals::{RevisionSkip, SkipTarget},
+};
 use tokio::time::{advance, sleep};
 
 use super::{RunningNode, TestCluster, process::simulate_within, wait_until};
@@ -66,6 +70,38 @@ fn a_store_keeps_as_much_history_as_fits() {
             );
         }
         assert!(store.compacted() > 100);
+    });
+}
+
+#[test]
+fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
+    simulate_within(YEAR, async |world| {
+        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
+        let server = cluster.bootstrap().await.remove(0);
+        let store = server.node.store();
+
+        // A recovery leaves the cluster in this state.
+        let pending_skip = StandbyChange::Begin(RevisionSkip::KeepHistory.source());
+        server.execute(Command::Standby(pending_skip)).await;
+        wait_until("the skip", || {
+            store.revision() > SkipTarget::FALLBACK_REVISIONS
+                && store.with_state(|state| state.source().is_none())
+        })
+        .await;
+        let end_of_skip = store.revision();
+
+        for write in 1..=100 {
+            let revision = write_one_percent(&server).await;
+            skip(6 * HOUR).await;
+
+            let kept_writes = revision - store.compacted().max(end_of_skip);
+            assert!(
+                kept_writes >= write.min(60),
+                "{kept_writes} of {write} are kept"
+            );
+        }
+        assert!(store.compacted() > end_of_skip);
     });
 }
 
