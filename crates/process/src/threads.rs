@@ -106,9 +106,44 @@ fn default_threads() -> io::Result<usize> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::ffi::OsStrExt;
+    use std::{
+        cell::Cell,
+        os::unix::ffi::OsStrExt,
+        sync::{Arc, Barrier},
+        time::Instant,
+    };
 
     use super::*;
+
+    #[test]
+    fn periodic_work_does_not_keep_the_threads_of_a_burst_alive() {
+        const BURST_THREADS: usize = 16;
+        // Taking turns, each thread works every 3.2 s.
+        const WORK_INTERVAL: Duration = Duration::from_millis(200);
+        thread_local! {
+            /// Dropped when its thread ends.
+            static TOKEN: Cell<Option<Arc<()>>> = const { Cell::new(None) };
+        }
+
+        let runtime = runtime(Some(1)).unwrap();
+        let token = Arc::new(());
+        let all_running = Arc::new(Barrier::new(BURST_THREADS + 1));
+        for _ in 0..BURST_THREADS {
+            let (token, all_running) = (token.clone(), all_running.clone());
+            runtime.spawn_blocking(move || {
+                TOKEN.set(Some(token));
+                all_running.wait();
+            });
+        }
+        all_running.wait();
+
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while Arc::strong_count(&token) > BURST_THREADS / 2 {
+            assert!(Instant::now() < deadline, "the threads do not end");
+            runtime.spawn_blocking(|| {});
+            thread::sleep(WORK_INTERVAL);
+        }
+    }
 
     #[test]
     fn parse_ignores_surrounding_spaces_and_quotes() {
