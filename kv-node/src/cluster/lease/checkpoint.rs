@@ -3,32 +3,23 @@
 
 use std::time::Duration;
 
-use kv_core::{Caller, Command, LeaseExpire, internals::LogCommand};
-use tokio::{sync::watch, time::Instant};
+use kv_core::{Command, LeaseExpire, internals::LogCommand};
+use tokio::time::Instant;
 
-use super::{keeper::LeaseKeeper, ledger::is_long};
-use crate::{
-    consensus::{raft::term_history::TermHistory, write::propose::Proposer},
-    format::{protocol::Feature, types::AppliedClusterConfig},
+use super::{
+    expire::{LeaseExpirer, PROPOSAL_TIMEOUT, TIME_NOT_SET},
+    ledger::is_long,
 };
+use crate::format::protocol::Feature;
 
 /// The time between two checkpoints, as in etcd. A restart of all members can prolong a lease by
 /// this much, besides the time for which they were down.
 const CHECKPOINT_INTERVAL_MS: u64 = 5 * 60 * 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Writes checkpoints while this node leads and there are long leases.
-pub(super) struct LeaseCheckpointer {
-    pub(super) keeper: LeaseKeeper,
-    pub(super) proposer: Proposer,
-    pub(super) cluster_config: watch::Receiver<AppliedClusterConfig>,
-    pub(super) term_history: TermHistory,
-}
-
-impl LeaseCheckpointer {
-    /// Runs until it is dropped.
-    pub(super) async fn run(self) {
+impl LeaseExpirer {
+    /// Writes checkpoints while this node leads and there are long leases, until it is dropped.
+    pub(super) async fn run_checkpoints(&self) {
         // The term and the cluster time of the last checkpoint.
         let mut last = None;
         loop {
@@ -95,18 +86,8 @@ impl LeaseCheckpointer {
     async fn advance_replicated_clock(&self, term: u64) -> Option<()> {
         let command = Command::LeaseExpire(LeaseExpire {
             ids: Vec::new(),
-            // The proposer sets the time.
-            now_ms: 0,
+            now_ms: TIME_NOT_SET,
         });
-        let client_address = String::new();
-        let command = self
-            .proposer
-            .with_origin(command, Caller::Node, client_address);
-
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        let result = self
-            .proposer
-            .stamp_and_propose_as_leader(command, term, deadline);
-        result.await.ok()
+        self.propose(term, command).await
     }
 }

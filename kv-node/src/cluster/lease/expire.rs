@@ -20,7 +20,6 @@ use kv_core::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    checkpoint::LeaseCheckpointer,
     keeper::LeaseKeeper,
     ledger::{ExpiryScan, is_long},
 };
@@ -50,12 +49,12 @@ const PAUSE_PER_SCANNED_LEASE_US: u64 = 20;
 /// there are leases.
 const CLOCK_ADVANCE_INTERVAL_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The `now_ms` of a command that has not been given a time. [`LeaseExpirer::propose`] fills it in.
-const TIME_NOT_SET: u64 = 0;
+pub(super) const TIME_NOT_SET: u64 = 0;
 
-/// Expires leases while this node leads.
+/// Expires leases while this node leads, and writes the checkpoints of long ones.
 pub(crate) struct LeaseExpirer {
     pub(crate) keeper: LeaseKeeper,
     pub(crate) proposer: Proposer,
@@ -67,18 +66,11 @@ pub(crate) struct LeaseExpirer {
 impl LeaseExpirer {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let checkpointer = LeaseCheckpointer {
-            keeper: self.keeper.clone(),
-            proposer: self.proposer.clone(),
-            cluster_config: self.cluster_config.clone(),
-            term_history: self.term_history.clone(),
-        };
-
         tokio::select! {
             biased;
             () = Box::pin(self.run_expiry()) => {}
             () = Box::pin(self.run_replaced_lease_revocation()) => {}
-            () = Box::pin(checkpointer.run()) => {}
+            () = Box::pin(self.run_checkpoints()) => {}
         }
     }
 
@@ -289,7 +281,7 @@ impl LeaseExpirer {
 
     /// Proposes a command if this node still leads in `term`, and sets its `now_ms` from the
     /// cluster clock. Returns `None` after a failure.
-    async fn propose(&self, term: u64, command: Command) -> Option<()> {
+    pub(super) async fn propose(&self, term: u64, command: Command) -> Option<()> {
         let client_address = String::new();
         let command = self
             .proposer
@@ -300,7 +292,7 @@ impl LeaseExpirer {
             .stamp_and_propose_as_leader(command, term, deadline)
             .await;
         result
-            .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"))
+            .inspect_err(|error| tracing::debug!(%error, "cannot update leases yet"))
             .ok()
     }
 }
