@@ -185,7 +185,8 @@ impl KeyIndex {
         mut at: Revision,
         mut on_delete: impl FnMut(&[u8], Revision),
     ) {
-        self.keys.update(range, |key, history| {
+        let has_keys = |stats: &SubtreeStats| stats.live_keys() > 0;
+        self.keys.update_subtrees(range, has_keys, |key, history| {
             let deletion = HistoryEntry::deletion(at, key.len());
             // The `?` skips keys that are already deleted.
             let deleted_put = history.current_put()?;

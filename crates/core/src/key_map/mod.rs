@@ -109,9 +109,19 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
     pub(crate) fn update(
         &mut self,
         range: KeyRange<'_>,
+        update: impl FnMut(KeyParts<'_>, &mut V) -> Option<S::Change>,
+    ) {
+        self.update_subtrees(range, |_| true, update);
+    }
+
+    /// Like [`KeyMap::update`], but passes over subtrees for which `should_enter` returns false.
+    pub(crate) fn update_subtrees(
+        &mut self,
+        range: KeyRange<'_>,
+        should_enter: impl Fn(&S) -> bool,
         mut update: impl FnMut(KeyParts<'_>, &mut V) -> Option<S::Change>,
     ) {
-        self.root.update(range, &mut update);
+        self.root.update(range, &should_enter, &mut update);
     }
 
     /// Calls `visit` for each entry of a range, in order, until it returns false. Passes over

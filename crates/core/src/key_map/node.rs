@@ -151,11 +151,12 @@ impl<V, S: Summary<V>> Node<V, S> {
         self.summary = self.entries.compute_summary();
     }
 
-    /// Calls `update` for each entry of a range, and returns the sum of the changes; `None` if
-    /// nothing has changed.
+    /// Calls `update` for each entry of a range, and skips subtrees that fail `should_enter`.
+    /// Returns the sum of the changes; `None` if nothing has changed.
     pub(super) fn update(
         &mut self,
         range: KeyRange<'_>,
+        should_enter: &impl Fn(&S) -> bool,
         update: &mut impl FnMut(KeyParts<'_>, &mut V) -> Option<S::Change>,
     ) -> Option<S::Change> {
         let change = match &mut self.entries {
@@ -170,7 +171,8 @@ impl<V, S: Summary<V>> Node<V, S> {
                 let children = page.child_indexes(range);
                 let children = page.values[children].iter_mut();
                 children
-                    .filter_map(|node| node.update(range, update))
+                    .filter(|node| should_enter(&node.summary))
+                    .filter_map(|node| node.update(range, should_enter, update))
                     .reduce(Add::add)?
             }
         };

@@ -186,6 +186,25 @@ fn bulk_loaded_map_has_room_in_its_leaves_and_can_be_emptied() {
 }
 
 #[test]
+fn an_update_visits_only_the_selected_subtrees() {
+    let key = |number: usize| format!("{number:05}").into_bytes();
+    let model: BTreeMap<_, _> = (0..10_000).map(|number| (key(number), 0)).collect();
+    let mut map = bulk_load(&model);
+    set(&mut map, &key(5_000), 1);
+
+    let mut visited = 0;
+    let has_odd_values = |odd: &OddCount| odd.0 > 0;
+    map.update_subtrees(KeyRange::From(&[]), has_odd_values, |_, value| {
+        visited += 1;
+        (std::mem::take(value) == 1).then_some(-1)
+    });
+
+    assert!(visited <= ENTRIES_MAX, "{visited}");
+    assert_eq!(map, bulk_load(&model));
+    check_and_count_leaves(&map.root, &[]);
+}
+
+#[test]
 fn keys_in_order_fill_the_leaves() {
     let keys =
         (0..10_000).map(|number| format!("/registry/pods/default/web-{number:05}").into_bytes());
