@@ -142,6 +142,11 @@ impl CertificateAuthority {
         Ok(parsed.serial.clone())
     }
 
+    /// Whether it expires so soon that new certificates get less than their usual validity.
+    pub(super) fn shortens_certificates(&self) -> bool {
+        self.expires_at < SystemTime::now() + DAY * CERTIFICATE_DAYS
+    }
+
     /// Whether it has signed a certificate or a revocation list, in DER.
     pub(super) fn has_signed(&self, der: &[u8]) -> bool {
         is_signed_by(der, &self.issuer.key().subject_public_key_info())

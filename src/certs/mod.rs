@@ -58,8 +58,8 @@ const BALANCER_FLAGS: TlsFlags = &[
     ("--backend-cert", "client.pem"),
     ("--backend-key", "client-key.pem"),
 ];
-/// Printed after the flags of a node, and of a balancer. The Kubernetes manifests leave them out,
-/// because existing secrets lack the files.
+/// Printed after the flags of a node, and of a balancer. The Kustomize component `tls` leaves them
+/// out, because existing secrets lack the files; `revocation` sets them.
 const NODE_LIST_FLAGS: TlsFlags = &[
     ("--client-crl-file", "client-crl.pem"),
     ("--peer-crl-file", "peer-crl.pem"),
@@ -211,7 +211,7 @@ pub(crate) struct Certs {
     issued: Vec<String>,
     /// The names of the existing certificates that this run has not replaced.
     not_renewed: Vec<String>,
-    /// What the operator must know about revoked certificates and changed lists.
+    /// What the operator must know about revoked certificates, changed lists and expiring CAs.
     notices: Vec<String>,
 }
 
@@ -336,8 +336,22 @@ impl Certs {
                 .notices
                 .extend(list.stage_if_outdated(&ledger, &mut staged)?);
         }
+        certs.note_if_expiring(&client_ca)?;
+        certs.note_if_expiring(&peer_ca)?;
         ledger.commit_with(staged)?;
         Ok(certs)
+    }
+
+    /// Adds a notice if a CA limits the validity of its certificates, which no renewal can extend.
+    fn note_if_expiring(&mut self, authority: &CertificateAuthority) -> anyhow::Result<()> {
+        if authority.shortens_certificates() {
+            let name = authority.name;
+            let last_day = self.last_valid_day(&[name.to_owned()])?;
+            self.notices.push(format!(
+                "{name}.pem expires on {last_day}, and no certificate from it lasts longer: see \"Replacing the CAs\" in the manual."
+            ));
+        }
+        Ok(())
     }
 
     /// Decides whether to issue a certificate, and notes the reason for the summary.

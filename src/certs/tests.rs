@@ -3,6 +3,7 @@
 use clap::{Arg, Args as _, Command};
 
 use std::fs;
+use std::time::{Duration, SystemTime};
 
 use super::{files::key_path, *};
 
@@ -110,6 +111,27 @@ fn a_new_ca_renews_all_certificates() {
     assert_eq!(
         generate_and_list_replaced(dir.path(), "", "bob"),
         words("client client-crl peer server user-root")
+    );
+}
+
+#[test]
+fn a_ca_that_shortens_certificates_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = (SystemTime::now() + Duration::from_secs(10 * 24 * 3600)).into();
+    let ca = params.self_signed(&key).unwrap();
+    fs::write(cert_path(dir.path(), PEER_CA), ca.pem()).unwrap();
+    fs::write(key_path(dir.path(), PEER_CA), key.serialize_pem()).unwrap();
+
+    let certs = Certs::generate(dir.path(), &[], &[]).unwrap();
+
+    let notices = certs.notices.join("\n");
+    let expected = format!("peer-ca.pem expires on {}", params.not_after.date());
+    assert!(
+        notices.contains(&expected) && !notices.contains("client-ca.pem expires"),
+        "{notices}"
     );
 }
 

@@ -12,8 +12,12 @@ use super::{
     finding::{Code, Finding},
     input::{DiagnosisInput, ReportingMember},
 };
-use crate::{overview::evidence::Certificate, security::tls::is_self_signed_flag};
+use crate::{
+    overview::evidence::Certificate,
+    security::tls::{is_ca_flag, is_self_signed_flag},
+};
 
+const CA_ADVICE: &str = "A CA is affected, and renewing its certificates does not extend it: see \"Replacing the CAs\" in the manual.";
 const RENEWAL_ADVICE: &str = "Replace the files with renewed ones: nodes use them without a restart. If `quorate certs DIR` made them, run it again on the same directory.";
 const SELF_SIGNED_ADVICE: &str = "Nodes renew their self-signed certificates, and log any failure to do so. That of --auto-tls is replaced an hour before it expires: clients that trust it then need the new fixtures/client/cert.pem from the data directory.";
 
@@ -136,15 +140,19 @@ fn validity_finding(
 fn renewal_advice(affected: &[AffectedCertificate<'_>]) -> String {
     let advice: BTreeSet<&str> = affected
         .iter()
-        .map(|entry| {
-            if is_self_signed_flag(&entry.certificate.flag) {
-                SELF_SIGNED_ADVICE
-            } else {
-                RENEWAL_ADVICE
-            }
-        })
+        .map(|entry| advice_for_flag(&entry.certificate.flag))
         .collect();
     Vec::from_iter(advice).join(" ")
+}
+
+fn advice_for_flag(flag: &str) -> &'static str {
+    if is_ca_flag(flag) {
+        CA_ADVICE
+    } else if is_self_signed_flag(flag) {
+        SELF_SIGNED_ADVICE
+    } else {
+        RENEWAL_ADVICE
+    }
 }
 
 fn check_reload_failure(
@@ -161,4 +169,16 @@ fn check_reload_failure(
         "Correct the files before it restarts: it would not start with them.",
     );
     Some(finding.with_culprits([id]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_for_a_ca_is_to_replace_it() {
+        assert_eq!(advice_for_flag("--trusted-ca-file"), CA_ADVICE);
+        assert_eq!(advice_for_flag("--peer-trusted-ca-file"), CA_ADVICE);
+        assert_eq!(advice_for_flag("--cert-file"), RENEWAL_ADVICE);
+    }
 }

@@ -31,6 +31,11 @@ const PEER_FLAGS: FlagNames = FlagNames {
     client_auth: "--peer-client-cert-auth",
 };
 
+/// Whether a flag names a file of trusted CAs.
+pub(crate) fn is_ca_flag(flag: &str) -> bool {
+    flag == CLIENT_FLAGS.ca || flag == PEER_FLAGS.ca
+}
+
 /// Why the TLS flags do not fit together.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsFlagsError {
