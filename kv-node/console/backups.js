@@ -3,7 +3,7 @@
 import { decodeBytes, reason, Refused, stream } from "./api.js";
 import { archiveCard, RESTORE_FLAGS, standbyCard } from "./archive.js";
 import { clusterTime } from "./clock.js";
-import { bytes, command, h, number, put, say, setBusy, setCommand } from "./dom.js";
+import { bytes, command, h, number, put, saveFile, say, setBusy, setCommand } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
 const BYTES_MAX = 1 << 30;
@@ -47,9 +47,7 @@ export function open(root, app) {
         say(state, `${bytes(length)} downloaded, ${bytes(missing)} remaining`);
       }
       if (missing) throw new Refused(0, { message: "The download was interrupted. Nothing was saved; please try again." });
-      const url = URL.createObjectURL(new Blob(parts));
-      h("a", { href: url, download: `quorate-${new Date(clusterTime()).toISOString().slice(0, 19).replaceAll(":", "")}.db` }).click();
-      setTimeout(() => URL.revokeObjectURL(url), 60_000);
+      saveFile(`quorate-${new Date(clusterTime()).toISOString().slice(0, 19).replaceAll(":", "")}.db`, parts);
       put(state, "class", source.doubt ? "warn" : null);
       say(state, `Saved: ${bytes(length)} with ${source.text}. ${source.doubt}Check the file with: quorate snapshot status FILE`);
     } catch (error) {

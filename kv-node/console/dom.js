@@ -164,6 +164,13 @@ export function setCommand(element, line, user) {
   if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, withConnection(line, user));
 }
 
+/** Saves bytes as a file on this computer. With this type, browsers neither display them nor add an extension. */
+export function saveFile(name, parts) {
+  const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  h("a", { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60_000);
+}
+
 /** A title with text below it, for a page without data. */
 export const empty = (title, text) => h("div", { class: "empty" }, h("p", { class: "empty-title" }, title), h("p", {}, text));
 

@@ -411,7 +411,7 @@ async function details(root, key, app, changed) {
   root.replaceChildren(
     h("header", {}, h("h2", {}, name), edit, remove),
     h("p", { class: "soft" }, `${bytes(current.value.length)} · revision ${number(current.revision)} · created at revision ${number(current.created)} · written ${number(current.version)} ${current.version === 1 ? "time" : "times"}`, lease),
-    viewer(current.value, current.fields),
+    viewer(key, current.value, current.fields),
     history(key, goBack, signal),
   );
   // The rest stays as it is: somebody may be reading it.

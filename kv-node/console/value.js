@@ -1,6 +1,6 @@
 // Shows a value as it is stored. Formatting changes only white space.
 
-import { bytes as formatBytes, h as htmlElement, put as setAttribute } from "./dom.js";
+import { bytes as formatBytes, h as htmlElement, put as setAttribute, saveFile } from "./dom.js";
 import { fromBytes, INVISIBLE, isUtf8, visible } from "./text.js";
 
 /** @typedef {(string | HTMLElement)[]} Content */
@@ -95,11 +95,11 @@ export function editable(value) {
 }
 
 /**
- * Shows the value as text, JSON or hexadecimal numbers. `kubernetesText` is the decoded form of a
- * Kubernetes object, which replaces the text view, or null for any other value.
- * @type {(value: Uint8Array, kubernetesText: string | null) => HTMLElement}
+ * Shows the value of a key as text, JSON or hexadecimal numbers. `kubernetesText` is the decoded
+ * form of a Kubernetes object, which replaces the text view, or null for any other value.
+ * @type {(key: Uint8Array, value: Uint8Array, kubernetesText: string | null) => HTMLElement}
  */
-export function viewer(value, kubernetesText) {
+export function viewer(key, value, kubernetesText) {
   // A byte that is not UTF-8 becomes a lone surrogate in `text`, which `isUtf8` detects.
   const text = fromBytes(value);
   const json = indented(text);
@@ -125,8 +125,16 @@ export function viewer(value, kubernetesText) {
 
   selectView(kubernetesText ? "Kubernetes" : views.JSON ? "JSON" : isUtf8(text) ? "Text" : "Hex");
   const note = htmlElement("span", { class: "soft" }, isUtf8(text) && describeWhiteSpace(text));
-  return htmlElement("div", { class: "viewer" }, htmlElement("div", { class: "tabs" }, tabs, note), contentBox, excerptNote);
+  const downloadButton = htmlElement("button", { type: "button", class: "quiet", onclick: () => saveFile(fileNameOf(key), [value]) }, "Download");
+  return htmlElement("div", { class: "viewer" }, htmlElement("div", { class: "tabs" }, tabs, note, downloadButton), contentBox, excerptNote);
 }
+
+/**
+ * The last part of a key. Invisible characters could disguise the file's extension. Browsers
+ * replace whatever else a file name cannot contain.
+ * @type {(key: Uint8Array) => string}
+ */
+const fileNameOf = (key) => fromBytes(key).split("/").at(-1).replace(INVISIBLE, "_") || "value";
 
 /** @type {(value: Uint8Array, text: string, kubernetesText: string | null) => Record<string, View>} */
 function viewsOf(value, text, kubernetesText) {

@@ -9,6 +9,13 @@ use super::{ConsoleFixture, click, type_into};
 const VIEW_SCRIPT: &str = "return document.querySelector('.viewer pre')?.textContent";
 const DIFF_SCRIPT: &str = "return document.querySelector('.revisions .diff')?.textContent";
 const PREVIEW_SCRIPT: &str = "return document.querySelector('dialog .diff')?.textContent";
+/// Keeps the next file that the page saves, as `window.saved`: its name and its bytes.
+const CAPTURE_DOWNLOAD: &str = "
+    let blob;
+    URL.createObjectURL = (created) => ((blob = created), 'blob:');
+    HTMLAnchorElement.prototype.click = async function () {
+        window.saved = [this.download, [...new Uint8Array(await blob.arrayBuffer())]];
+    };";
 
 /// Writes the values one after the other, and opens their key.
 async fn write_and_open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
@@ -72,6 +79,17 @@ async fn check_excerpts(console: &ConsoleFixture) {
     click(&console.browser, "//button[starts-with(., 'Show all')]").await;
     console
         .wait_for_value(VIEW_SCRIPT, json!(format!("[\n  \"{beginning}😀\"\n]")))
+        .await;
+}
+
+async fn check_download(console: &ConsoleFixture) {
+    let stored: &[u8] = b"\xef\xbb\xbfa\r\n\0\xff";
+    write_and_open_key(console, "files/logo.bin", &[stored]).await;
+
+    console.browser.run(CAPTURE_DOWNLOAD).await;
+    console.browser.press("Download").await;
+    console
+        .wait_for_value("return window.saved", json!(["logo.bin", stored]))
         .await;
 }
 
@@ -146,6 +164,7 @@ async fn values_are_shown_and_edited_exactly() {
     let console = ConsoleFixture::open(with_tour).await;
     check_views(&console).await;
     check_excerpts(&console).await;
+    check_download(&console).await;
     check_diffs(&console).await;
     check_editor(&console).await;
     console.stop().await;
