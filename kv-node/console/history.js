@@ -206,9 +206,9 @@ export function history(key, restore, signal) {
 
 /**
  * The history of all keys with a prefix, as the parts of a card. `choose(key)` shows one of them, `undo(revision, written)` reverses a
- * revision, and `restore()` asks how far to go back.
+ * revision, `restore()` asks how far to go back, and `remove()` asks whether to delete the keys.
  */
-export function folderHistory(prefix, { choose, undo, restore }, signal) {
+export function folderHistory(prefix, { choose, undo, restore, remove }, signal) {
   const until = h("input", { name: "until", autocomplete: "off", placeholder: MOMENTS });
   const shown = h("section", {});
   const folderLength = prefix.lastIndexOf(SLASH) + 1;
@@ -239,8 +239,11 @@ export function folderHistory(prefix, { choose, undo, restore }, signal) {
 
   load();
   const title = folderLength === prefix.length ? titleOf(prefix) : `${titleOf(prefix)}…`;
+  const restoreToButton = h("button", { type: "button", class: "quiet", onclick: restore }, "Restore …");
+  // Only a folder can be deleted: not all keys, and not those with a partly typed prefix.
+  const removeButton = prefix.at(-1) === SLASH && h("button", { type: "button", class: "quiet danger", onclick: remove }, "Delete folder");
   return [
-    h("header", {}, h("h2", {}, `History of ${title}`), h("button", { type: "button", class: "quiet", onclick: restore }, "Restore …")),
+    h("header", { class: "wrapping" }, h("h2", {}, `History of ${title}`), h("div", { class: "buttons" }, restoreToButton, removeButton)),
     h("form", { class: "until", onsubmit: (event) => (event.preventDefault(), load()) }, h("label", {}, "Up to revision or time", until), h("button", { class: "quiet" }, "Show")),
     prefix.length ? "" : checkerSwitch(load),
     shown,

@@ -7,6 +7,7 @@ import { clusterTime } from "./clock.js";
 import { difference } from "./diff.js";
 import { bytes, command, empty, h, keep, number, put, say, span, timeOfDay } from "./dom.js";
 import { focusOn, oneTabStop } from "./focus.js";
+import { deleteFolder } from "./folder.js";
 import { bin, folderHistory, history } from "./history.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
@@ -198,7 +199,12 @@ export function open(root, app, address) {
       opened?.abort();
       return detail.replaceChildren(empty("Only keys that you may read are listed", "Choose a key or a folder to see its history."));
     }
-    const actions = { choose, undo: (revision, written) => reloadAfter(undo(app, revision, written)), restore: () => reloadAfter(restoreToMoment(app, prefix)) };
+    const actions = {
+      choose,
+      undo: (revision, written) => reloadAfter(undo(app, revision, written)),
+      restore: () => reloadAfter(restoreToMoment(app, prefix)),
+      remove: () => reloadAfter(deleteFolder(app, prefix)),
+    };
     detail.replaceChildren(...folderHistory(prefix, actions, openNext()));
   }
 

@@ -807,7 +807,43 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser
         .wait_for_element("//div[@class='viewer']/pre[.='1']")
         .await;
+
+    check_folder_deletion(&console, &client).await;
     console.stop().await;
+}
+
+/// Deletes the folder `many/`, which must have 300 keys, and undoes that.
+async fn check_folder_deletion(console: &ConsoleFixture, client: &Client) {
+    let browser = &console.browser;
+    // These keys are just outside the folder.
+    for key in ["many", "many0"] {
+        put(client, key, "").await.unwrap();
+    }
+
+    browser.go(&console.url("keys")).await;
+    browser
+        .wait_for_element("//header[h2='History of all keys'][not(.//button='Delete folder')]")
+        .await;
+
+    // A key that was not counted is not deleted.
+    browser.go(&console.url("keys/many/")).await;
+    browser.press("Delete folder").await;
+    browser.wait_for_text(" del many/ --prefix").await;
+    put(client, "many/late", "").await.unwrap();
+    browser.press("Delete 300 keys").await;
+    browser.wait_for_text("Nothing was deleted.").await;
+    browser.press("Close").await;
+
+    browser.press("Delete folder").await;
+    browser.press("Delete 301 keys").await;
+
+    let deletion = "//ol[@class='revisions']/li[1][contains(., 'deleted 301 keys')]";
+    click(browser, &format!("{deletion}//button[.='Undo']")).await;
+    browser.wait_for_text("This restores 301 keys.").await;
+    click(browser, "//dialog//button[.='Undo']").await;
+    browser
+        .wait_for_element("//ol[@class='revisions']/li[1][contains(., 'created 301 keys')]")
+        .await;
 }
 
 /// Enables authentication. The administrators get the role root, and all users the password

@@ -62,6 +62,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "picture.js": "text/javascript",
     "charts.js": "text/javascript",
     "keys.js": "text/javascript",
+    "folder.js": "text/javascript",
     "diff.js": "text/javascript",
     "history.js": "text/javascript",
     "restore.js": "text/javascript",
