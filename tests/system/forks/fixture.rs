@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use kv_process::child::Signal;
 use quorate_harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, http_client_with_timeout,
-    quorate_dir, reserve_ports,
+    Cluster, DEADLINE, Execute, Finished, Launcher, eventually, http_client_with_timeout,
+    quorate_dir,
 };
 use serde_json::Value;
 
@@ -297,45 +297,22 @@ impl ForkFixture {
         add_command.replace("URL", &member.peer_url)
     }
 
-    /// Runs a `salvage` command on a directory, and serves the backup on a spare node as in the
-    /// manual. Returns it with its address.
-    pub(super) async fn start_spare_node(
-        &self,
-        salvage_command: &str,
-        old_dir: &Path,
-    ) -> (Process, String) {
-        self.run_on_member(
-            0,
-            &salvage_command.replace("OLD_DIR", old_dir.to_str().unwrap()),
-        )
-        .await;
-        self.run_on_member(0, &command_from_docs("quorate snapshot restore"))
-            .await;
-
-        let port = reserve_ports(2);
-        let dir = self.cluster.dir();
-        let line = command_from_docs("quorate node");
-        // Replace the data directory and the two ports that the manual uses.
-        let arguments = line.split(' ').skip(1).map(|word| match word {
-            "spare" => dir.join(word).display().to_string(),
-            _ if word.ends_with(":12379") => format!("http://127.0.0.1:{port}"),
-            _ if word.ends_with(":12380") => format!("http://127.0.0.1:{}", port + 1),
-            _ => word.to_owned(),
-        });
-
-        let mut spare = Process::start("spare", dir, arguments);
-        spare
-            .wait_until_url_succeeds(&format!("http://127.0.0.1:{port}/readyz"))
-            .await;
-        (spare, format!("127.0.0.1:{port}"))
-    }
-
-    /// Salvages the data directory of a stopped member, and returns the pairs in it.
+    /// Salvages the data directory of a stopped member as in the manual, and returns all its pairs.
     pub(super) async fn salvage_pairs(&self, dir: &Path) -> String {
-        let (_spare, address) = self
-            .start_spare_node(&command_from_docs("quorate salvage"), dir)
-            .await;
-        self.read_pairs(&address).await
+        let command = command_from_docs("quorate salvage")
+            .replace("FIRST", "1")
+            .replace("OLD_DIR", dir.to_str().unwrap());
+        let line = format!("{command} >&2 && cat fork.json && rm fork.json");
+        let file: Value = serde_json::from_str(&self.run_on_member(0, &line).await).unwrap();
+
+        let mut pairs = Vec::new();
+        for entry in file["keys"].as_array().unwrap() {
+            let key = entry["key"].as_str().unwrap();
+            let value = entry["value"].as_str().unwrap();
+            pairs.push(format!("{key}={value}"));
+        }
+        pairs.sort();
+        pairs.join(" ")
     }
 
     /// Checks that a member refuses linearizable reads, serializable reads and watches.

@@ -134,31 +134,26 @@ impl ForkedCluster {
     }
 
     /// Imports the keys that changed in `old_dir` since the fork, with the commands that `status`
-    /// suggests. `old_dir` must contain `pairs`. Returns its history since the fork.
+    /// suggests. `old_dir` must contain `pairs`. Returns the report of the salvage.
     async fn import_discarded_writes(&self, status: &str, old_dir: &Path, pairs: &str) -> String {
         let fixture = &self.fixture;
-        let (_spare, address) = fixture
-            .start_spare_node(&find_command(status, "quorate salvage"), old_dir)
-            .await;
-        assert_eq!(fixture.read_pairs(&address).await, pairs);
+        assert_eq!(fixture.salvage_pairs(old_dir).await, pairs);
 
-        // The manual has `FIRST` for the first revision after the fork, and a fixed address.
-        let manual_command_for_spare = |prefix| {
-            let command =
-                command_from_docs(prefix).replace("FIRST", &(COMMON_REVISION + 1).to_string());
-            command.replace("127.0.0.1:12379", &address)
-        };
-        let export = find_command(status, "quorate get").replace("SPARE", &address);
-        assert_eq!(export, manual_command_for_spare("quorate get"));
-        fixture.run_on_member(0, &export).await;
+        // The manual has `FIRST` for the first revision after the fork.
+        let salvage = find_command(status, "quorate salvage");
+        let first = (COMMON_REVISION + 1).to_string();
+        assert_eq!(
+            salvage,
+            command_from_docs("quorate salvage").replace("FIRST", &first)
+        );
+        let salvage = salvage.replace("OLD_DIR", old_dir.to_str().unwrap());
+        let report = fixture.run_on_member(0, &salvage).await;
 
         let changes = fixture
             .run_on_member(0, &(find_command(status, "quorate import") + " --yes"))
             .await;
         assert!(changes.contains("~ a: "), "{changes}");
-        fixture
-            .run_on_member(0, &manual_command_for_spare("quorate history"))
-            .await
+        report
     }
 }
 
@@ -185,10 +180,13 @@ async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled()
         .await;
     fork.fixture.assert_healthy_and_serves(MAJORITY_PAIRS).await;
 
-    let history = fork
+    let report = fork
         .import_discarded_writes(&status, &old_dir, INTACT_PAIRS)
         .await;
-    assert!(history.contains("deleted c"), "{history}");
+    assert!(
+        report.starts_with("deleted   \"c\"\nSaved 2 keys "),
+        "{report}"
+    );
     fork.fixture
         .assert_all_serve("a=intact b=restored c=0 lost=1 new=1")
         .await;

@@ -82,21 +82,12 @@ set_up() {
 
 # import_old_writes NUMBER FIRST: copies the writes in that server's old directory into the cluster.
 import_old_writes() {
-    local step command spare
-    for step in salvage 'snapshot restore' node get history; do
-        command=$(find_inline_command "$manual/disks.md" "quorate $step" | sed "s#OLD_DIR#$data.old#; s/FIRST/$2/")
-        if [ "$step" = node ]; then
-            on_servers "$1" "$command &"
-            spare=$!
-        else
-            on_servers "$1" "$command"
-        fi
-    done
-    kill "$spare"
-    wait "$spare"
+    local command
+    command=$(find_inline_command "$manual/disks.md" 'quorate salvage' | sed "s#OLD_DIR#$data.old#; s/FIRST/$2/")
+    on_servers "$1" "$command"
 
     command=$(find_inline_command "$manual/disks.md" 'quorate import')
-    on_servers "$1" "$command --yes; rm -r spare fork.db fork.json"
+    on_servers "$1" "$command --yes; rm fork.json"
 }
 
 start_recovered() {
@@ -140,7 +131,7 @@ fork_history() {
     tee forked <shown
 }
 
-first_after_fork() { find_inline_command forked 'quorate get' | sed -E 's/.*--min-mod-rev ([0-9]+).*/\1/'; }
+first_after_fork() { find_inline_command forked 'quorate salvage' | sed -E 's/.*--keys-since ([0-9]+).*/\1/'; }
 
 # The procedures.
 

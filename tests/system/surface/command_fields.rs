@@ -201,9 +201,14 @@ impl FieldCollector {
     /// Stops the node, and runs `salvage`, which creates a backup from its data directory.
     async fn salvage(&mut self) {
         self.node.server.process.terminate(DEADLINE).await;
-        let invocation = self.node.command("salvage data --to salvaged.db -w json");
-        self.entries
-            .extend(fields::collect("salvage", &invocation.json().await));
+        for line in [
+            "salvage data --to salvaged.db -w json",
+            "salvage data --to keys.json --keys-since 1 -w json",
+        ] {
+            let invocation = self.node.command(line);
+            self.entries
+                .extend(fields::collect("salvage", &invocation.json().await));
+        }
     }
 
     /// Collects the fields that only appear for endpoints that are unreachable, are learners, or

@@ -346,16 +346,13 @@ fn recovery_steps(input: &DiagnosisInput<'_>, side: &ForkSide<'_>) -> String {
     )
 }
 
-/// How to copy the keys that the abandoned side has written since the fork. The backup is made from
-/// the files, because logins fail on a member without a leader. It has no authentication,
-/// because the spare node cannot verify client certificates.
+/// How to copy the keys that the abandoned side has written since the fork. They are read from the
+/// files, because a forked member serves no clients.
 fn key_copy_steps(common_revision: Option<i64>) -> String {
-    let revision_flag = common_revision.map(|revision| format!(" --min-mod-rev {}", revision + 1));
+    let first_revision = common_revision.map_or(1, |revision| revision + 1);
     format!(
-        "To copy keys from the other side afterwards: run `quorate salvage OLD_DIR --to fork.db --without-auth`, restore that on a spare node, and run \
-         `quorate get '' --prefix{} -w json --endpoints http://SPARE > fork.json` and `quorate import fork.json`. This overwrites keys that \
-         both sides have, and deletes none.",
-        revision_flag.unwrap_or_default()
+        "To copy keys from the other side afterwards: run `quorate salvage OLD_DIR --to fork.json --keys-since {first_revision}` and \
+         `quorate import fork.json`. This overwrites keys that both sides have, and deletes none."
     )
 }
 

@@ -766,7 +766,7 @@ fn a_fork_is_explained_with_the_commands_for_both_sides() {
         "n2 at revision 105: 5 keys, 3 revisions since the fork",
         "aside, run `quorate member remove 2` and `quorate member add n2 --peer-urls http://n2:2380`",
         "`quorate recover DATA_DIR --lost 0,1 --into NEW_DIR` on n2",
-        "--min-mod-rev 103 ",
+        "--keys-since 103`",
     ];
     assert_eq!(lines.len(), expected.len());
     for (line, part) in lines.iter().zip(expected) {

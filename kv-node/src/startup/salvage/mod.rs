@@ -7,12 +7,14 @@
 //! | `attempt` | applies the log to one state of a store |
 //! | `search` | chooses the attempt that loses least |
 //! | `auth` | enables authentication in the backup if damage may have hidden that it was enabled |
+//! | `changed_keys` | writes a file for `import` instead of a backup |
 //! | `report` | tells people and scripts what is lost |
 //!
 //! `kv_store::internals::salvage` reads the stores, and decides which keys can be trusted.
 
 pub(super) mod attempt;
 mod auth;
+mod changed_keys;
 pub(super) mod error;
 pub(super) mod progress;
 mod report;
@@ -34,8 +36,8 @@ use kv_process::{
 };
 
 use self::{
-    error::Error, progress::Progress, report::SalvageReport, scratch::ScratchDir,
-    source::SalvageSource,
+    attempt::SalvageAttempt, error::Error, progress::Progress, report::SalvageReport,
+    scratch::ScratchDir, source::SalvageSource,
 };
 
 /// The exit code if the backup was written, but lacks something.
@@ -59,6 +61,10 @@ pub struct Args {
     /// Disable authentication in the backup, such as when the root user is lost
     #[arg(long)]
     without_auth: bool,
+    /// Instead of a backup, write a file for `import` with the keys that were last changed at this
+    /// revision or later, and list those that were deleted
+    #[arg(long, value_name = "REV", conflicts_with = "without_auth", value_parser = clap::value_parser!(i64).range(1..))]
+    keys_since: Option<i64>,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", default_value = "simple")]
     write_out: OutputFormat,
@@ -114,24 +120,28 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::NoSalvageableKeys(best.losses.problems));
     }
 
-    let metadata = auth::backup_metadata(&best.salvage, &mut best.losses, args.without_auth)?;
-    let report = SalvageReport::new(&best, &args.to);
-    // If the attempt does not know the ID of the lineage, the identity file of the node may.
-    let identity_lineage = source
-        .identity
-        .as_ref()
-        .and_then(|identity| identity.terms.as_ref()?.lineage);
-    let origin = BackupOrigin {
-        lineage_id: best.origin().lineage_id.or(identity_lineage),
-        incomplete: report.incomplete_reason(),
-        ..best.origin()
-    };
-
     let temp_path = scratch.path().join("backup");
     let file = File::create_new(&temp_path).map_err(write_error)?;
-    best.write_backup(metadata, &origin, &file, &temp_path, &mut progress)?;
+    let changed_keys = match args.keys_since {
+        Some(since) => {
+            progress.print_line("Writing the keys");
+            let compacted = best.losses.compacted;
+            Some(changed_keys::write(
+                &best.salvage,
+                compacted,
+                since,
+                &file,
+                &temp_path,
+            )?)
+        }
+        None => {
+            write_backup(args, &source, &mut best, &file, &temp_path, &mut progress)?;
+            None
+        }
+    };
     move_into_place(&temp_path, &args.to, &output_dir).map_err(write_error)?;
 
+    let report = SalvageReport::new(&best, &args.to).with_changed_keys(changed_keys.as_ref());
     let print_result = match args.write_out {
         OutputFormat::Simple => report.print(),
         OutputFormat::Json => report.print_json(),
@@ -146,6 +156,31 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
     } else {
         EXIT_CODE_PARTIAL.into()
     })
+}
+
+/// Writes the backup to `file`, whose path is for error messages. Adds any doubts about
+/// authentication to the losses of `best`.
+fn write_backup(
+    args: &Args,
+    source: &SalvageSource,
+    best: &mut SalvageAttempt,
+    file: &File,
+    path: &Path,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    let metadata = auth::backup_metadata(&best.salvage, &mut best.losses, args.without_auth)?;
+    // If the attempt does not know the ID of the lineage, the identity file of the node may.
+    let identity_lineage = source
+        .identity
+        .as_ref()
+        .and_then(|identity| identity.terms.as_ref()?.lineage);
+    let origin = BackupOrigin {
+        lineage_id: best.origin().lineage_id.or(identity_lineage),
+        incomplete: SalvageReport::new(best, &args.to).incomplete_reason(),
+        ..best.origin()
+    };
+
+    best.write_backup(metadata, &origin, file, path, progress)
 }
 
 fn canonical_parent(file: &Path) -> io::Result<PathBuf> {

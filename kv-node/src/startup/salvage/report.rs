@@ -13,7 +13,10 @@ use kv_process::{
 };
 use serde::{Serialize, Serializer};
 
-use super::attempt::SalvageAttempt;
+use super::{attempt::SalvageAttempt, changed_keys::ChangedKeys};
+
+const OTHER_MEMBERS_NOTE: &str =
+    "Other members may have later writes, and the last ones here may never have been acknowledged.";
 
 /// The result of a salvage. The serialized fields are the output of `-w json`.
 #[derive(Serialize)]
@@ -43,6 +46,20 @@ pub(super) struct SalvageReport<'a> {
     problems: &'a [String],
     /// The number of members of the cluster.
     members: usize,
+    /// Only with `--keys-since`.
+    #[serde(flatten)]
+    changes: Option<ChangesReport<'a>>,
+}
+
+/// The fields of [`ChangedKeys`], under their names in JSON.
+#[derive(Serialize)]
+struct ChangesReport<'a> {
+    keys_since: i64,
+    saved_keys: usize,
+    leased_keys: usize,
+    #[serde(serialize_with = "serialize_base64")]
+    deleted: &'a [Bytes],
+    deletions_known_from: Option<i64>,
 }
 
 #[derive(Serialize)]
@@ -85,7 +102,20 @@ impl<'a> SalvageReport<'a> {
             missing_entries: entries.collect(),
             problems: &losses.problems,
             members: attempt.applied_state.membership.nodes().count(),
+            changes: None,
         }
+    }
+
+    /// With `Some`, the report describes a file of changed keys instead of a backup.
+    pub(super) fn with_changed_keys(self, changed: Option<&'a ChangedKeys>) -> SalvageReport<'a> {
+        let changes = changed.map(|changed| ChangesReport {
+            keys_since: changed.since,
+            saved_keys: changed.saved_count,
+            leased_keys: changed.leased_count,
+            deleted: &changed.deleted,
+            deletions_known_from: changed.deletions_known_from,
+        });
+        SalvageReport { changes, ..self }
     }
 
     /// The description of the losses that is stored in the backup. `None` if nothing is lost.
@@ -104,16 +134,59 @@ impl<'a> SalvageReport<'a> {
 
     /// Prints the report as text. The summary comes last, because the lists of keys can be long.
     pub(super) fn print(&self) -> io::Result<()> {
-        for (label, keys) in [("doubtful", self.doubtful), ("lost", self.lost)] {
+        let deleted = self.changes.as_ref().map(|changes| changes.deleted);
+        for (label, keys) in [
+            ("deleted", deleted.unwrap_or_default()),
+            ("doubtful", self.doubtful),
+            ("lost", self.lost),
+        ] {
             for key in keys {
                 print(format!("{label:8}  {}\n", QuotedKey(key)))?;
             }
         }
 
-        for line in &self.summary_lines() {
+        let summary = match &self.changes {
+            Some(changes) => self.changes_summary_lines(changes),
+            None => self.summary_lines(),
+        };
+        for line in &summary {
             print(format!("{}\n", EscapeControls(line)))?;
         }
         Ok(())
+    }
+
+    fn changes_summary_lines(&self, changes: &ChangesReport<'_>) -> Vec<String> {
+        let mut lines = vec![format!(
+            "Saved {} in {}, last changed at revision {} or later. The member is at revision {}.",
+            format_count(changes.saved_keys, "key"),
+            self.file.display(),
+            changes.keys_since,
+            self.revision
+        )];
+
+        if changes.leased_keys > 0 {
+            let keys = format_count(changes.leased_keys, "key");
+            lines.push(format!("Left out {keys} with a lease."));
+        }
+        if let Some(compacted) = changes.deletions_known_from {
+            lines.push(format!(
+                "Deletions before revision {compacted} are compacted, and cannot be listed."
+            ));
+        }
+        if !self.whole {
+            lines.push("The member's data is partial:".into());
+            lines.extend(self.loss_lines().iter().map(|loss| format!("  - {loss}")));
+        }
+        if self.members > 1 {
+            lines.push(OTHER_MEMBERS_NOTE.into());
+        }
+
+        lines.push("An import overwrites these keys in the cluster, and deletes none.".into());
+        lines.push(format!(
+            "To use it: quorate import {}",
+            shell_quote(self.file)
+        ));
+        lines
     }
 
     fn summary_lines(&self) -> Vec<String> {
@@ -132,7 +205,7 @@ impl<'a> SalvageReport<'a> {
         }
 
         if self.members > 1 {
-            lines.push("Other members may have later writes, and the last ones here may never have been acknowledged.".into());
+            lines.push(OTHER_MEMBERS_NOTE.into());
         }
         if self.is_standby {
             lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
@@ -240,6 +313,7 @@ mod tests {
                 missing_entries: Vec::new(),
                 problems: &[],
                 members,
+                changes: None,
             };
 
             assert!(report.restore_command().contains("--skip-revisions"));
