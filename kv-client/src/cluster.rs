@@ -12,7 +12,9 @@ use kv_proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use tonic::{Status, Streaming};
+use kv_proto::internals::erase_log::{ENABLED, ERASE_LOG_HEADER, LOG_ERASED_HEADER};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status, Streaming};
 
 use crate::classify::Failure;
 use crate::connection::Channel;
@@ -172,4 +174,35 @@ async fn open_snapshot_stream(channel: Channel) -> Result<Streaming<SnapshotResp
     let mut service =
         MaintenanceClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
     Ok(service.snapshot(SnapshotRequest {}).await?.into_inner())
+}
+
+/// Like [`Client::defragment`], and also erases the entries in the member's log.
+///
+/// # Errors
+/// As [`Client::status`]. [`Error::Rejected`] also if the server has only defragmented.
+pub async fn defragment_and_erase_log(client: &Client, endpoint: &str) -> Result<(), Error> {
+    let connection = client.connection_to(endpoint)?;
+    failover::read_from_endpoint(
+        client.pool(),
+        &connection,
+        client.timeouts(),
+        request_log_erasure,
+    )
+    .await
+}
+
+async fn request_log_erasure(channel: Channel) -> Result<(), Status> {
+    let mut request = Request::new(DefragmentRequest {});
+    let enabled = MetadataValue::from_static(ENABLED);
+    request.metadata_mut().insert(ERASE_LOG_HEADER, enabled);
+
+    let origin = channel.origin.clone();
+    let mut service = MaintenanceClient::with_origin(channel, origin);
+    let response = service.defragment(request).await?;
+    if !response.metadata().contains_key(LOG_ERASED_HEADER) {
+        return Err(Status::unimplemented(
+            "this server has not erased its log: it runs etcd or an older release",
+        ));
+    }
+    Ok(())
 }

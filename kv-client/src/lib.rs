@@ -121,6 +121,7 @@ pub mod internals {
             client_with_options, client_without_credentials, has_endpoint, set_connector,
             set_forwarded_for, set_password_file, single_node_client,
         },
+        cluster::defragment_and_erase_log,
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,

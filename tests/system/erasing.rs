@@ -5,7 +5,9 @@
 
 use std::{fs, hash::BuildHasher, path::Path};
 
-use quorate_harness::{Cluster, Execute, Launcher, client_command, eventually, put};
+use quorate_harness::{
+    Cluster, Execute, Launcher, client_command, eventually, put, put_eventually,
+};
 use regex::bytes::Regex;
 
 const PASSWORD_PATTERN: &str = "pw-[0-9a-f]{16}";
@@ -85,4 +87,47 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
         &cluster.members[1].data_dir,
         PASSWORD_PATTERN
     ));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_secrets_are_in_no_file_after_the_logs_are_erased() {
+    let mut cluster = Launcher::new(3).start().await;
+    let leader = cluster.agreed_leader().await;
+    let client = cluster.client_of([leader]);
+    let url = cluster.members[leader].client_url.clone();
+    let log = cluster.members[leader].data_dir.join("wal");
+    let run = async |line: &str| client_command(&url, line).run_async().await;
+
+    let password = format!("pw-{}", random_hex(1));
+    put(&client, "secret", password).await.unwrap();
+    run("del secret").await.assert_success();
+
+    // A member that is down lacks the next entries, so the leader keeps its log.
+    let absent = (leader + 1) % 3;
+    cluster.nodes[absent].kill();
+    let revision = put(&client, "kept", "value").await.unwrap();
+    run(&format!("compact {revision}")).await.assert_success();
+    let refused = run("defrag --erase-log").await;
+    refused.assert_failure(1, "a member is down or behind");
+
+    // Only the flag makes `defrag` touch the log.
+    run("defrag").await.assert_success();
+    assert!(any_file_matches(&log, PASSWORD_PATTERN));
+
+    cluster.nodes[absent].start_or_restart();
+    cluster.ready().await;
+    let printed = run("defrag --cluster --erase-log").await.assert_success();
+    assert_eq!(printed.matches("erased its log").count(), 3, "{printed}");
+    cluster.kill_all();
+    for member in &cluster.members {
+        assert!(!any_file_matches(&member.data_dir, PASSWORD_PATTERN));
+    }
+
+    // The cluster continues from logs without entries.
+    cluster.start_all();
+    cluster.ready().await;
+    put_eventually(&cluster.client(), "later", "value").await;
+    for index in 0..3 {
+        assert_eq!(cluster.keys_on(index, "kept").await, ["kept"]);
+    }
 }

@@ -1,6 +1,7 @@
 //! Internal API for the other crates of Quorate. It can change in any release.
 
 pub mod balancers;
+pub mod erase_log;
 mod error_code;
 mod error_metadata;
 pub mod hold;

@@ -100,6 +100,8 @@ pub mod internals {
     pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
     // The watermark is a separate file that records how far the log is durable.
     pub use crate::wal::open_with_watermark;
+    // A sealed segment is deleted instead of recycled, which erases its entries.
+    pub use crate::wal::{has_sealed_segments, seal_segments};
 
     /// A list of recent file errors, which a node reports in its status.
     pub mod incidents {

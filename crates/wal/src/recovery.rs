@@ -230,6 +230,7 @@ fn read_log(
             bytes: header.segment_bytes,
             max_index: summary.max_index,
             has_fake_record: summary.has_fake_record,
+            is_sealed: false,
             is_recycled: header.is_recycled,
         });
     }

@@ -23,8 +23,9 @@ pub(crate) struct Segment {
     pub(crate) number: u32,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) bytes: u32,
-    /// Largest index of any entry ever written to it. The segment can be deleted once the log is
-    /// purged up to there. `None` if it has no entries.
+    /// Largest index of any entry ever written to it, except that sealing lowers it to the end of
+    /// the log. The segment can be deleted once the log is purged up to there. `None` if it has no
+    /// entries.
     pub(crate) max_index: Option<u64>,
     /// Whether the file was another segment before, and so may still contain old records.
     pub(crate) is_recycled: bool,
@@ -32,6 +33,8 @@ pub(crate) struct Segment {
     /// If the file were recycled, recovery could take these bytes for a record that follows damage,
     /// and refuse to open the log.
     pub(crate) has_fake_record: bool,
+    /// Whether its contents are to be erased, so that the file must not be recycled.
+    pub(crate) is_sealed: bool,
 }
 
 struct SpareFile {
@@ -94,13 +97,14 @@ impl SparePool {
         Ok(())
     }
 
-    /// Keeps a purged segment as a spare. Deletes it instead if the pool is full, if it has another
-    /// size or a fake record, or if a reader still has it open and expects its entries there.
+    /// Keeps a purged segment as a spare. Deletes it instead if the pool is full, if it is sealed,
+    /// has another size or a fake record, or if a reader still has it open and expects its entries
+    /// there.
     pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
         let has_readers = Arc::strong_count(&segment.file) > 1;
         let is_reusable =
             segment.bytes == self.segment_bytes && !segment.has_fake_record && !has_readers;
-        if !is_reusable || self.ready.len() >= SPARE_NAMES.len() {
+        if !is_reusable || segment.is_sealed || self.ready.len() >= SPARE_NAMES.len() {
             return remove_segment(disk, segment.number);
         }
 
@@ -174,6 +178,7 @@ impl SparePool {
             bytes: header.segment_bytes,
             max_index: None,
             has_fake_record: false,
+            is_sealed: false,
             is_recycled: header.is_recycled,
         })
     }

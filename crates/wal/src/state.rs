@@ -48,6 +48,7 @@ pub(crate) struct WrittenEntry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Counters {
     pub(crate) segments: usize,
+    pub(crate) has_sealed_segments: bool,
     pub(crate) disk_bytes: u64,
     pub(crate) appended_entries: u64,
     pub(crate) batches: u64,

@@ -9,6 +9,7 @@
 //! FUA (`crates/wal/examples/floor.rs`).
 
 mod maintenance;
+mod sealing;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -467,6 +468,8 @@ impl Writer {
 
     fn update_counters(&self, counters: &mut crate::state::Counters) {
         counters.segments = self.segments.len();
+        // Sealed segments are always the oldest ones.
+        counters.has_sealed_segments = self.segments[0].is_sealed;
         counters.disk_bytes = self
             .segments
             .iter()

@@ -150,7 +150,13 @@ pub(crate) enum Action {
     },
     /// Free unused disk space on members
     #[command(after_help = DEFRAG_HELP)]
-    Defrag(EndpointArgs),
+    Defrag {
+        #[command(flatten)]
+        args: EndpointArgs,
+        /// Also erase the write-ahead log, which contains deleted values; needs a quorum
+        #[arg(long)]
+        erase_log: bool,
+    },
     /// List and disarm alarms
     #[command(subcommand)]
     Alarm(AlarmCommand),

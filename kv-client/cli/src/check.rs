@@ -155,7 +155,10 @@ async fn reclaim_space(session: &Session, args: &PerfArgs, revision: i64) -> Res
         session.client.compact(request).await?;
     }
     if args.auto_defrag {
-        session.defrag(EndpointArgs { cluster: false }).await?;
+        let erase_log = false;
+        session
+            .defrag(EndpointArgs { cluster: false }, erase_log)
+            .await?;
     }
     Ok(())
 }

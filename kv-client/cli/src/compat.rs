@@ -75,7 +75,7 @@ define_conversions! {
         = [Member(MemberAction { command, name: None, consistency: Consistency::Linearizable })]
     [Cluster(command)] = [Cluster(command)]
     [MoveLeader { id }] = [MoveLeader { member: MemberRef::Number(id) }]
-    [Defrag(args)] = [Defrag(args)]
+    [Defrag(args)] = [Defrag { args, erase_log: false }]
     [Alarm(command)] = [Alarm(command)]
     [User(command)] = [User(command)]
     [Role(command)] = [Role(command)]

@@ -439,12 +439,19 @@ impl Session {
         })
     }
 
-    pub(super) async fn defrag(&self, args: EndpointArgs) -> CommandResult {
+    pub(super) async fn defrag(&self, args: EndpointArgs, erase_log: bool) -> CommandResult {
+        let suffix = if erase_log { " and erased its log" } else { "" };
         let mut last_error = None;
         for endpoint in self.defrag_endpoints(args).await? {
-            match self.client.defragment(&endpoint).await {
-                Ok(_) => print(format!(
-                    "Finished defragmenting etcd member[{}]\n",
+            let result = if erase_log {
+                kv_client::internals::defragment_and_erase_log(&self.client, &endpoint).await
+            } else {
+                self.client.defragment(&endpoint).await.map(drop)
+            };
+
+            match result {
+                Ok(()) => print(format!(
+                    "Finished defragmenting etcd member[{}]{suffix}\n",
                     EscapeControls(endpoint)
                 ))?,
                 Err(error) => {

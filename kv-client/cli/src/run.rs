@@ -355,7 +355,7 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
                 .move_leader(session.resolve_member_id(member).await?)
                 .await
         }
-        Action::Defrag(args) => session.defrag(*args).await,
+        Action::Defrag { args, erase_log } => session.defrag(*args, *erase_log).await,
         Action::Alarm(command) => session.alarm(*command).await,
         Action::Quota(command) => Box::pin(session.run_quota_command(command)).await,
         Action::Names(command) => Box::pin(session.run_names_command(command)).await,

@@ -491,7 +491,9 @@ mod tests {
                 error,
                 ApiError::UnexpectedResponse
                     | ApiError::Membership(ChangeError::Unknown)
-                    | ApiError::Maintenance(MaintenanceError::TransferTimedOut)
+                    | ApiError::Maintenance(
+                        MaintenanceError::TransferTimedOut | MaintenanceError::LogNotErased
+                    )
                     | ApiError::Propose(
                         ProposeError::TimedOut
                             | ProposeError::LeaderLost

@@ -14,7 +14,7 @@
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -45,6 +45,7 @@ pub(crate) mod tokens;
 
 use crate::{
     cluster::{
+        control::LocalNode,
         leader_transfer::LeaderTransfer,
         lease::{renew::LeaseRenewer, route::LeaseRouter},
         membership::{JoinRejection, Membership, rules::Change},
@@ -116,6 +117,8 @@ pub(crate) struct NodeInner {
     pub(crate) leader_contact: LeaderContact,
     /// What the other members report about their logs, to detect conflicting histories.
     pub(crate) peer_logs: PeerLogs,
+    /// The stored identity. Weak, because it holds the lock of the data directory.
+    pub(crate) local_node: Weak<Mutex<LocalNode>>,
     pub(crate) raft: Raft,
     pub(crate) wal: Wal,
     pub(crate) store: Store,

@@ -7,5 +7,6 @@ mod model;
 mod real_disk;
 mod recycling;
 mod repair;
+mod sealing;
 mod support;
 mod watermark;

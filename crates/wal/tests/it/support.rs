@@ -288,6 +288,13 @@ impl Workload {
         self.wal.append(entries, self.ack_callback());
     }
 
+    pub(crate) fn append_payload(&mut self, payload: &[u8]) {
+        let index = self.model().last().map_or(0, |last| last.index + 1);
+        let entry = entry(self.term, index, payload);
+        self.record_change(&Change::Entry(entry.clone()));
+        self.wal.append(vec![entry], self.ack_callback());
+    }
+
     fn truncate(&mut self) {
         let removed_count = self.random.next_below(10);
         let last = self
@@ -295,7 +302,10 @@ impl Workload {
             .last()
             .map_or(0, |last| last.index)
             .checked_sub(removed_count);
+        self.truncate_after(last);
+    }
 
+    pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
         self.term += 1;
         self.record_change(&Change::Truncate(last));
         self.wal.truncate_after(last, self.ack_callback());
@@ -320,7 +330,10 @@ impl Workload {
                 )
             }
         };
+        self.purge_up_to(upto);
+    }
 
+    pub(crate) fn purge_up_to(&mut self, upto: Position) {
         self.record_change(&Change::Purge(upto));
         self.wal.purge(upto, self.ack_callback());
     }

@@ -19,7 +19,8 @@ const NEWER_COMMANDS: &str = "\
     del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
     get k --hex; get k --stream; get k --min-mod-rev 2; del a z --range; member list --consistency s; get k --max-recv-bytes 9; \
     status --report f; archive list folder; standby promote; edit k; get k --raw; put k --file f; \
-    put k v --if-absent; put k v --if-revision 2; del k --yes; member remove n1; move-leader n1";
+    put k v --if-absent; put k v --if-revision 2; del k --yes; member remove n1; move-leader n1; \
+    defrag --erase-log";
 
 fn argv(line: &str) -> Vec<OsString> {
     let line = format!("{PROGRAM} --endpoints a:1 -w json {line}");

@@ -33,6 +33,12 @@ pub enum MaintenanceError {
     /// The store needs more space on the disk of this node.
     #[error("the disk is full")]
     DiskFull,
+    /// The leader does not erase its log while a member lacks entries.
+    #[error("a member needs the log")]
+    LogNeeded,
+    /// The erasure of the log has begun, and may still complete.
+    #[error("the log is not erased yet")]
+    LogNotErased,
 }
 
 pub(super) fn change_error_info(error: &ChangeError) -> ErrorInfo {
@@ -69,6 +75,8 @@ pub(super) fn maintenance_error_info(error: MaintenanceError) -> ErrorInfo {
         MaintenanceError::UnknownAction => table::UNKNOWN_ACTION,
         MaintenanceError::SnapshotInProgress => table::SNAPSHOT_READ,
         MaintenanceError::DiskFull => table::DISK_FULL,
+        MaintenanceError::LogNeeded => table::LOG_NEEDED,
+        MaintenanceError::LogNotErased => table::LOG_NOT_ERASED,
     }
 }
 
@@ -98,6 +106,8 @@ pub(super) fn all_errors() -> Vec<super::ApiError> {
         MaintenanceError::UnknownAction,
         MaintenanceError::SnapshotInProgress,
         MaintenanceError::DiskFull,
+        MaintenanceError::LogNeeded,
+        MaintenanceError::LogNotErased,
     ];
     let change_errors = [ChangeError::NoLeader, ChangeError::Unknown];
 

@@ -421,6 +421,16 @@ errors! {
         "disk_full",
         messages::DISK_FULL,
     );
+    const LOG_NEEDED: ErrorInfo = not_executed(
+        Code::ResourceExhausted,
+        Http::CONFLICT,
+        "log_needed",
+        "quorate: the leader cannot erase its log while a member is down or behind",
+    );
+    const LOG_NOT_ERASED: ErrorInfo = outcome_unknown(
+        "log_not_erased",
+        "quorate: erasing the log has not finished, see the messages of this node and try again",
+    );
 
     // Errors that the API itself detects.
 

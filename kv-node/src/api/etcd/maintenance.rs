@@ -17,15 +17,17 @@ use futures::{
     stream::{self, BoxStream},
 };
 use kv_core::{Alarm, AlarmChange, AlarmKind, Command, internals::AccessRequest};
+use kv_process::internals::format_with_causes;
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
     internals::EMPTY_DOWNGRADE_INFO,
+    internals::erase_log::{ENABLED, ERASE_LOG_HEADER, LOG_ERASED_HEADER},
     internals::hold::Client as ClientKind,
 };
 use kv_store::{Store, StoreFault, internals};
 use tokio::sync::Semaphore;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::{
     api::{
@@ -33,7 +35,7 @@ use crate::{
         request::{calls::Api, session::Session},
     },
     format::types::ProposeError,
-    node::maintenance::backup,
+    node::maintenance::{backup, erase_log},
     runtime::blocking::spawn_blocking,
     telemetry::instruments::{Limit, TimelineEventKind},
 };
@@ -179,6 +181,28 @@ impl MaintenanceService {
         Ok(pb::DefragmentResponse {
             header: self.header_for_quorate_client(client, self.api.node().store().revision()),
         })
+    }
+
+    /// Defragments, and then erases the log. The store comes first: if that finds damage, the
+    /// repair may need the log.
+    async fn defragment_and_erase_log(
+        &self,
+        client: ClientKind,
+    ) -> Result<pb::DefragmentResponse, ApiError> {
+        // A member that is behind would receive the values after it has reported their erasure.
+        self.api.read_barrier().await?;
+        let node = self.api.node();
+        let applied_index = node.inner.read_index.applied_index();
+        if !erase_log::wait_for_followers(node, applied_index).await {
+            return Err(MaintenanceError::LogNeeded.into());
+        }
+
+        let response = self.defragment(client).await?;
+        if let Err(error) = erase_log::erase(node).await {
+            tracing::warn!(error = format_with_causes(&error), "cannot erase the log");
+            return Err(MaintenanceError::LogNotErased.into());
+        }
+        Ok(response)
     }
 
     /// A header for a response that has none in etcd. Only Quorate's client library gets it,
@@ -421,7 +445,16 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let call = self.api.metrics().start_call(Method::Defragment);
         let client = self.api.session(&request).client();
-        call.end(self.defragment(client).await)
+        let header = request.metadata().get(ERASE_LOG_HEADER);
+        let erases_log = header.is_some_and(|value| value == ENABLED);
+        if !erases_log {
+            return call.end(self.defragment(client).await);
+        }
+
+        let mut response = call.end(self.defragment_and_erase_log(client).await)?;
+        let enabled = MetadataValue::from_static(ENABLED);
+        response.metadata_mut().insert(LOG_ERASED_HEADER, enabled);
+        Ok(response)
     }
 
     async fn hash(

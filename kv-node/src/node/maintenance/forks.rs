@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cluster::{control::LocalNode, log_survey::LogSurvey},
     consensus::raft::{forks::LogReport, term_history::TermHistory},
-    data_dir::identity::Identity,
+    data_dir::identity::{DirError, Identity},
     format::types::LogSummary,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -122,16 +122,11 @@ fn has_live_leader(node: &Node) -> bool {
 /// Saves the terms of the log in the identity, so that they outlive their entries.
 pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>>) {
     loop {
-        // Leave out the last index and the commit index: they change with each write, and are
-        // recovered from the log when the node starts.
-        let terms = history.full_summary().map(|log| LogSummary {
-            last: 0,
-            committed: None,
-            ..log
-        });
-
-        let local = local.clone();
-        let saved = spawn_blocking(move || local.lock().update(|identity| identity.terms = terms));
+        let saved = {
+            let history = history.clone();
+            let local = local.clone();
+            spawn_blocking(move || write_terms(&history, &local))
+        };
         if let Ok(Err(error)) = saved.await {
             tracing::warn!(
                 error = format_with_causes(&error),
@@ -141,6 +136,19 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>
 
         history.wait_for_unsaved_changes().await;
     }
+}
+
+/// Writes the current terms. They are read under the lock, so that they never replace later ones.
+pub(super) fn write_terms(history: &TermHistory, local: &Mutex<LocalNode>) -> Result<(), DirError> {
+    local.lock().update(|identity| {
+        // Leave out the last index and the commit index: they change with each write, and are
+        // recovered from the log when the node starts.
+        identity.terms = history.full_summary().map(|log| LogSummary {
+            last: 0,
+            committed: None,
+            ..log
+        });
+    })
 }
 
 impl Node {

@@ -111,7 +111,7 @@ fn bytes_to_keep(store_bytes: u64, available_bytes: u64, bytes_max: u64) -> u64 
 }
 
 /// Index of the last entry in the latest snapshot.
-fn snapshot_index(raft: &Raft) -> Option<u64> {
+pub(super) fn snapshot_index(raft: &Raft) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     metrics.snapshot.map(|id| id.index)

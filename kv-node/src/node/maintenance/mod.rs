@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod erase;
+pub(crate) mod erase_log;
 pub(crate) mod forks;
 pub(crate) mod format;
 pub(crate) mod log_size;

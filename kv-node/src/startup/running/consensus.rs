@@ -206,6 +206,7 @@ impl Running {
                 leadership,
                 leader_contact,
                 peer_logs,
+                local_node: Arc::downgrade(&self.local_node),
                 raft,
                 wal,
                 store,

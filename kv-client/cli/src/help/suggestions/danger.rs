@@ -5,7 +5,7 @@ const OVERRIDE_WORDS: [&str; 7] = [
     "force", "yes", "unsafe", "insecure", "skip", "allow", "without",
 ];
 
-const DANGEROUS_FLAGS: [&str; 12] = [
+const DANGEROUS_FLAGS: [&str; 13] = [
     "--abandon",
     "--all-parts",
     "--auto-compact",
@@ -13,6 +13,7 @@ const DANGEROUS_FLAGS: [&str; 12] = [
     "--clean",
     "--cutover",
     "--ephemeral",
+    "--erase-log",
     "--leave-on-terminate",
     "--lost",
     "--mark-compacted",
