@@ -269,19 +269,33 @@ impl RunSummary {
             outln!("  {stats}");
         }
 
-        for check in &self.checks {
-            let (label, detail) = label_and_detail(&check.verdict);
-            outln!(
-                "  {label:<9}  {} ({})",
-                check.checker,
-                describe_checked_items(check)
-            );
-            for line in detail.lines() {
-                outln!("               {line}");
-            }
+        for line in summarize_checks(&self.checks) {
+            outln!("  {line}");
         }
         outln!("{}", self.conclusion_line());
     }
+}
+
+/// The lines that count the passed checks, and describe the others. The report lists all of them.
+fn summarize_checks(checks: &[Check]) -> Vec<String> {
+    let not_passed: Vec<&Check> = checks
+        .iter()
+        .filter(|check| check.verdict != Verdict::Ok)
+        .collect();
+    let total = words::count(checks.len(), "check");
+    if not_passed.is_empty() {
+        return vec![format!("{total} passed")];
+    }
+
+    let passed_count = checks.len() - not_passed.len();
+    let mut lines = vec![format!("{passed_count} of {total} passed")];
+    for check in not_passed {
+        let (label, detail) = label_and_detail(&check.verdict);
+        let items = describe_checked_items(check);
+        lines.push(format!("{label:<9}  {} ({items})", check.checker));
+        lines.extend(detail.lines().map(|line| format!("             {line}")));
+    }
+    lines
 }
 
 /// The number and kind of items that a check covered, such as `1 fault` or `2 faults`.
@@ -371,8 +385,26 @@ pub(crate) fn write(
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
+
     use super::*;
     use crate::harness_check::check_from_result;
+
+    #[test]
+    fn only_checks_that_did_not_pass_are_named() {
+        let passed = || check_from_result("keys are kept", 1, "keys", Ok(()));
+        let violated = check_from_result("names are kept", 3, "names", Err(anyhow!("ann is lost")));
+
+        assert_eq!(summarize_checks(&[passed(), passed()]), ["2 checks passed"]);
+        assert_eq!(
+            summarize_checks(&[passed(), violated]),
+            [
+                "1 of 2 checks passed",
+                "VIOLATION  names are kept (3 names)",
+                "             ann is lost",
+            ]
+        );
+    }
 
     #[test]
     fn one_checked_item_is_in_the_singular() {
