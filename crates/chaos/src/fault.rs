@@ -278,9 +278,8 @@ impl Fault {
                 let seconds = kill_and_restart(cluster, &victim.node, timer)
                     .await?
                     .as_secs_f64();
-                effects.note = Some(format!(
-                    "serves requests again {seconds:.1} s after the kill"
-                ));
+                let name = &victim.node;
+                effects.note = Some(format!("{name} was back {seconds:.1} s after the kill"));
             }
             FaultKind::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
