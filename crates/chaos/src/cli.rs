@@ -218,10 +218,15 @@ async fn run_scenario(
 
     let mut shutdown = pin!(shutdown);
     let demo_ended = cluster.wait_for_demo_exit();
-    let run = tokio::select! {
-        run = run::run(&mut cluster, &schedule, load, shutdown.as_mut()) => run?,
+    let outcome = tokio::select! {
+        outcome = run::run(&mut cluster, &schedule, load, shutdown.as_mut()) => outcome,
         () = demo_ended => bail!("the demo was stopped"),
     };
+    // The logs matter most if the run has ended with an error.
+    if let Err(error) = cluster.save_container_logs() {
+        errln!("Could not save the logs of the containers: {error:#}");
+    }
+    let run = outcome?;
 
     let is_user_cluster = !cluster.is_temporary();
     let prefix = run.recorder.prefix();
@@ -393,7 +398,7 @@ async fn set_up_cluster(
         set_login(&args.login)?;
     }
     if args.compose {
-        return Cluster::attach_to_compose()
+        return Cluster::attach_to_compose(dir)
             .await
             .context(NO_FAULT_INJECTED);
     }

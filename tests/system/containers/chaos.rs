@@ -22,8 +22,13 @@ fn start_project() -> Option<ComposeProject> {
     )
 }
 
-/// Injects a fault once, and checks the exit code and the output.
-fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expected_text: &str) {
+/// Injects a fault once, and checks the exit code and the output. Returns the saved logs of nodes.
+fn assert_chaos_run(
+    project: &ComposeProject,
+    fault: &str,
+    exit_code: i32,
+    expected_text: &str,
+) -> Vec<String> {
     let out = tempfile::tempdir().unwrap();
     let compose = project.command(&[]);
 
@@ -62,6 +67,12 @@ fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expec
         output.status.code() == Some(exit_code) && printed.contains(expected_text),
         "{printed}"
     );
+
+    let files = std::fs::read_dir(out.path()).unwrap().map(Result::unwrap);
+    files
+        .filter(|file| file.file_name().to_string_lossy().contains("kv-node"))
+        .map(|file| std::fs::read_to_string(file.path()).unwrap())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,12 +86,15 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     let names = sorted_names(&nodes);
     let containers = project.containers("kv-node");
 
-    assert_chaos_run(
+    let logs = assert_chaos_run(
         &project,
         "add-node",
         EXIT_PASSED,
         "3 voters, then 5, then 3",
     );
+    // The two added containers no longer exist at the end of the run.
+    assert_eq!(logs.len(), 5);
+    assert!(logs.iter().any(|log| !log.is_empty()));
     assert_chaos_run(&project, "remove-node", EXIT_PASSED, "PASSED");
 
     // While a member is stopped, the run must refuse to add nodes.

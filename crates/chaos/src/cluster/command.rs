@@ -3,8 +3,9 @@
 //! A failure is a `HarnessError`: it says nothing about the cluster's guarantees, so it leaves the
 //! verdict of the run undecided.
 
+use std::fs::File;
 use std::os::unix::process::CommandExt as _;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
@@ -15,12 +16,23 @@ use crate::harness_check::HarnessError;
 /// # Errors
 /// If the program cannot be started or fails. The error includes its standard error output.
 pub(crate) fn run(words: &[&str]) -> anyhow::Result<String> {
+    run_with_output(words, Stdio::piped(), Stdio::piped())
+}
+
+/// Like [`run`], but writes the standard output and the standard error output to a file.
+pub(super) fn run_into_file(words: &[&str], file: File) -> anyhow::Result<()> {
+    run_with_output(words, file.try_clone()?.into(), file.into()).map(drop)
+}
+
+fn run_with_output(words: &[&str], stdout: Stdio, stderr: Stdio) -> anyhow::Result<String> {
     let (program, arguments) = words.split_first().context("an empty command")?;
     let output = Command::new(program)
         .args(arguments)
         // A new process group (0) does not get Ctrl-C from the terminal. An interrupted run still
         // has to complete the current fault.
         .process_group(0)
+        .stdout(stdout)
+        .stderr(stderr)
         .output()
         .with_context(|| HarnessError(format!("cannot run {program}: is it installed?")))?;
 
@@ -47,6 +59,16 @@ mod tests {
 
     use super::*;
     use crate::harness_check::check_from_result;
+
+    #[test]
+    fn a_file_gets_both_outputs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let words = ["sh", "-c", "echo out; echo error >&2"];
+        run_into_file(&words, file.reopen().unwrap()).unwrap();
+
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(text, "out\nerror\n");
+    }
 
     #[test]
     fn failing_tool_is_undecided_instead_of_a_violation() {

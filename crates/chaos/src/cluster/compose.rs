@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -14,6 +15,7 @@ use tokio::net::TcpStream;
 
 use super::command::run;
 use super::container::{Container, NODE_SERVICE};
+use super::container_logs::ContainerLogs;
 use super::node::{Node, NodeRuntime, RunState, status_client};
 use crate::harness_check::HarnessError;
 
@@ -30,11 +32,12 @@ pub(super) const WEB_SERVICE: &str = "webapp";
 pub(crate) struct ComposeProject {
     /// `docker compose` or `docker-compose`, split into words.
     command: Vec<String>,
+    logs: ContainerLogs,
 }
 
 impl ComposeProject {
-    /// The project in the current directory.
-    pub(crate) fn in_current_dir() -> anyhow::Result<ComposeProject> {
+    /// The project in the current directory. The logs of its servers are saved in `run_dir`.
+    pub(crate) fn in_current_dir(run_dir: &Path) -> anyhow::Result<ComposeProject> {
         let compose = [vec!["docker", "compose"], vec!["docker-compose"]]
             .into_iter()
             .find(|candidate| run(&[candidate.as_slice(), &["version"]].concat()).is_ok())
@@ -42,6 +45,7 @@ impl ComposeProject {
 
         Ok(ComposeProject {
             command: compose.into_iter().map(str::to_owned).collect(),
+            logs: ContainerLogs::new(run_dir),
         })
     }
 
@@ -60,7 +64,7 @@ impl ComposeProject {
     fn containers(&self, service: &str) -> anyhow::Result<Vec<Container>> {
         let mut containers = Vec::new();
         for id in self.run_compose(&["ps", "--all", "-q", service])?.lines() {
-            let container = Container::new(id);
+            let container = Container::new(id, self.logs.clone());
             let is_from_compose_run = container
                 .inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)?
                 == "True";
@@ -80,6 +84,18 @@ impl ComposeProject {
 
         containers.iter().try_for_each(Container::check_running)?;
         Ok(containers)
+    }
+
+    /// Saves the logs of the nodes, the balancer and the web apps.
+    pub(super) fn save_logs(&self) -> anyhow::Result<()> {
+        let services = self.services()?;
+        for service in [NODE_SERVICE, BALANCER_SERVICE, WEB_SERVICE] {
+            if services.contains(service) {
+                let containers = self.containers(service)?;
+                containers.iter().for_each(Container::save_log);
+            }
+        }
+        Ok(())
     }
 
     /// Starts a node in a new container.

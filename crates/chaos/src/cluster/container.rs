@@ -4,8 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use kv_process::errln;
 
 use super::command::run;
+use super::container_logs::ContainerLogs;
 use crate::harness_check::HarnessError;
 
 /// The Compose service of the nodes.
@@ -18,20 +20,28 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The container of a node, balancer or web app.
 pub(crate) struct Container {
     pub(super) id: String,
+    logs: ContainerLogs,
     /// The networks that the container was disconnected from.
     disconnected_networks: Vec<String>,
 }
 
 impl Container {
-    pub(super) fn new(id: &str) -> Container {
+    pub(super) fn new(id: &str, logs: ContainerLogs) -> Container {
         Container {
             id: id.to_owned(),
+            logs,
             disconnected_networks: Vec::new(),
         }
     }
 
     pub(super) fn inspect(&self, format: &str) -> anyhow::Result<String> {
         run(&["docker", "inspect", "--format", format, &self.id])
+    }
+
+    /// Docker's name for the container.
+    fn name(&self) -> anyhow::Result<String> {
+        let name = self.inspect("{{.Name}}")?;
+        Ok(name.trim_start_matches('/').to_owned())
     }
 
     /// The name under which the container's server runs. Images of earlier releases lack the
@@ -49,8 +59,7 @@ impl Container {
             _ => "start",
         };
 
-        let name = self.inspect("{{.Name}}")?;
-        let name = name.trim_start_matches('/');
+        let name = self.name()?;
         // A `HarnessError` makes a check undecided instead of violated.
         Err(HarnessError(format!(
             "{name} is not running ({status}): run `docker {subcommand} {name}` first"
@@ -131,8 +140,19 @@ impl Container {
         run(&["docker", subcommand, &self.id]).map(drop)
     }
 
-    /// Removes the container. Its data stays in the shared volume, where the next one can use it.
+    /// Saves what the container has logged during the run. A failure is only printed, because it
+    /// must neither change the verdict nor keep a container from being removed.
+    pub(super) fn save_log(&self) {
+        let saved = self.name().and_then(|name| self.logs.save(&self.id, &name));
+        if let Err(error) = saved {
+            errln!("Could not save the log of a container: {error:#}");
+        }
+    }
+
+    /// Saves the log, and removes the container. Its data stays in the shared volume, where the
+    /// next one can use it.
     pub(crate) fn remove(&self) -> anyhow::Result<()> {
+        self.save_log();
         run(&["docker", "rm", "-f", "-v", &self.id]).map(drop)
     }
 

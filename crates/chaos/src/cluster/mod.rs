@@ -9,6 +9,7 @@ mod clock;
 mod command;
 mod compose;
 mod container;
+mod container_logs;
 mod corruption;
 mod demo;
 mod demo_child;
@@ -108,9 +109,10 @@ impl Cluster {
         Cluster::from_nodes(nodes, Deployment::Temporary(Box::new(launcher))).await
     }
 
-    /// Uses the cluster that Docker Compose runs in the current directory.
-    pub(crate) async fn attach_to_compose() -> anyhow::Result<Cluster> {
-        let project = ComposeProject::in_current_dir()?;
+    /// Uses the cluster that Docker Compose runs in the current directory. `run_dir` is the output
+    /// directory of the chaos run.
+    pub(crate) async fn attach_to_compose(run_dir: &Path) -> anyhow::Result<Cluster> {
+        let project = ComposeProject::in_current_dir(run_dir)?;
         let nodes = project
             .running_containers(container::NODE_SERVICE)?
             .into_iter()
@@ -165,6 +167,15 @@ impl Cluster {
     /// Whether this is the cluster of a demo, which restarts its nodes itself.
     pub(crate) fn is_demo(&self) -> bool {
         matches!(self.deployment, Deployment::Demo(_))
+    }
+
+    /// Under Compose, copies the servers' logs to the directory of the run. Other servers write to
+    /// files themselves.
+    pub(crate) fn save_container_logs(&self) -> anyhow::Result<()> {
+        match &self.deployment {
+            Deployment::Compose(project) => project.save_logs(),
+            Deployment::Temporary(_) | Deployment::Demo(_) => Ok(()),
+        }
     }
 
     /// Kills the processes that the run has started.
