@@ -12,6 +12,7 @@ use quorate_checkers::history::Record;
 use super::RunSummary;
 use super::timeline::{TimeSlice, Timeline};
 use crate::fault::InjectedFault;
+use crate::leader_observer::LeaderPeriod;
 use crate::visitors::{SiteHistory, VisitOutcome};
 
 /// The width of the time axis, unless the labels of the faults need more.
@@ -33,6 +34,9 @@ const LINE_HEIGHT: f64 = 14.0;
 const TITLE_HEIGHT: f64 = 34.0;
 /// The number of colours for leaders. The style sheet has a class for each: `t0`, `t1` and so on.
 const LEADER_COLOURS: usize = 5;
+/// A shorter gap within one term is taken for a slow response to the poll. No fault is that short,
+/// so a leader that was killed or frozen and kept its term still leaves a gap.
+const LEADER_GAP_NS_MIN: u64 = 500_000_000;
 /// Moves a vertical label to the right, so that it lies above its fault instead of before it.
 const VERTICAL_LABEL_INDENT: f64 = 9.0;
 /// The space between the fault labels and the shaded areas of the faults.
@@ -56,7 +60,7 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> Chart {
     chart.draw_fault_labels(&summary.faults);
     let panels_top = chart.bottom;
 
-    chart.draw_leaders(summary);
+    chart.draw_leaders(&without_missed_polls(&summary.leader_periods));
     if let Some(site) = &summary.site {
         chart.draw_visits(site);
     }
@@ -79,6 +83,24 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> Chart {
     }
     chart.shapes.extend(panels);
     chart
+}
+
+/// Joins the periods of one leader and term that only a short gap separates.
+fn without_missed_polls(periods: &[LeaderPeriod]) -> Vec<LeaderPeriod> {
+    let mut joined: Vec<LeaderPeriod> = Vec::new();
+    for period in periods {
+        if let [.., before, gap] = joined.as_slice()
+            && gap.leader.is_none()
+            && before.leader == period.leader
+            && before.term == period.term
+            && period.from_ns - gap.from_ns < LEADER_GAP_NS_MIN
+        {
+            joined.pop();
+        } else {
+            joined.push(period.clone());
+        }
+    }
+    joined
 }
 
 /// An element of the chart. The style sheet gives each class its colours.
@@ -212,7 +234,7 @@ impl Chart {
         self.bottom = baseline + LABEL_MARGIN;
     }
 
-    fn draw_leaders(&mut self, summary: &RunSummary) {
+    fn draw_leaders(&mut self, periods: &[LeaderPeriod]) {
         let top = self.bottom + LEADER_ROW_MARGIN;
         let y = top..top + LEADER_ROW_HEIGHT;
         let baseline = y.end - LEADER_TEXT_BOTTOM_PADDING;
@@ -220,12 +242,8 @@ impl Chart {
         self.draw_text("title", 0.0, baseline, "Leader");
 
         let mut seen_leaders: Vec<&str> = Vec::new();
-        let ends = summary
-            .leader_periods
-            .iter()
-            .skip(1)
-            .map(|next| next.from_ns);
-        for (period, to_ns) in summary.leader_periods.iter().zip(ends.chain([self.end_ns])) {
+        let ends = periods.iter().skip(1).map(|next| next.from_ns);
+        for (period, to_ns) in periods.iter().zip(ends.chain([self.end_ns])) {
             let Some(leader) = period.leader.as_deref() else {
                 continue;
             };
@@ -455,6 +473,41 @@ mod tests {
     #[template(path = "_chart.html")]
     struct ChartSvg<'a> {
         chart: &'a Chart,
+    }
+
+    fn period(from_ms: u64, leader: Option<&str>, term: u64) -> LeaderPeriod {
+        LeaderPeriod {
+            from_ns: from_ms * 1_000_000,
+            leader: leader.map(str::to_owned),
+            term,
+        }
+    }
+
+    #[test]
+    fn a_missed_poll_leaves_no_gap_but_an_election_or_an_outage_does() {
+        let missed_polls = [
+            period(0, Some("n1"), 2),
+            period(1_000, None, 2),
+            period(1_200, Some("n1"), 2),
+            period(2_000, None, 0),
+            period(2_400, Some("n1"), 2),
+        ];
+        assert_eq!(
+            without_missed_polls(&missed_polls),
+            [period(0, Some("n1"), 2)]
+        );
+
+        let election_and_outage = [
+            period(0, Some("n1"), 2),
+            period(1_000, None, 2),
+            period(1_200, Some("n1"), 3),
+            period(2_000, None, 0),
+            period(3_000, Some("n1"), 3),
+        ];
+        assert_eq!(
+            without_missed_polls(&election_and_outage),
+            election_and_outage
+        );
     }
 
     #[test]
