@@ -123,6 +123,11 @@ fn killed_or_paused_leader_loses_no_writes() {
         gaps.len() == 3 && gaps.iter().all(|gap| gap.as_f64().unwrap() > 100.0),
         "every fault must interrupt writes: {gaps:?}"
     );
+    assert!(
+        run.report.contains("<i class=\"t0\"></i>leader n"),
+        "{}",
+        run.report
+    );
 
     let pause_args = ["pause", "--rounds", "1"];
     let fault_count = 1;

@@ -137,6 +137,8 @@ pub(super) enum Shape {
 pub(super) struct Chart {
     /// Later shapes cover earlier ones.
     pub(super) shapes: Vec<Shape>,
+    /// The names of the leaders, in the order in which they get their colours.
+    leaders: Vec<String>,
     end_ns: u64,
     width: f64,
     /// The lower edge of the latest panel.
@@ -176,6 +178,7 @@ impl Chart {
 
         Chart {
             shapes: Vec::new(),
+            leaders: Vec::new(),
             end_ns,
             width,
             bottom: 0.0,
@@ -200,6 +203,16 @@ impl Chart {
     /// Whether the chart scrolls even on a large screen.
     pub(super) fn is_wide(&self) -> bool {
         self.width > SCROLL_HINT_WIDTH
+    }
+
+    /// The names of the leaders for each colour in use. A short bar has no room for its name.
+    pub(super) fn leaders_by_colour(&self) -> Vec<String> {
+        let mut labels = Vec::new();
+        for colour in 0..self.leaders.len().min(LEADER_COLOURS) {
+            let names = self.leaders.iter().skip(colour).step_by(LEADER_COLOURS);
+            labels.push(names.map(String::as_str).collect::<Vec<_>>().join(" or "));
+        }
+        labels
     }
 
     /// Writes the labels horizontally if they all fit, and otherwise vertically.
@@ -241,21 +254,13 @@ impl Chart {
         self.bottom = y.end;
         self.draw_text("title", 0.0, baseline, "Leader");
 
-        let mut seen_leaders: Vec<&str> = Vec::new();
         let ends = periods.iter().skip(1).map(|next| next.from_ns);
         for (period, to_ns) in periods.iter().zip(ends.chain([self.end_ns])) {
             let Some(leader) = period.leader.as_deref() else {
                 continue;
             };
 
-            if !seen_leaders.contains(&leader) {
-                seen_leaders.push(leader);
-            }
-            let colour = seen_leaders
-                .iter()
-                .position(|name| *name == leader)
-                .unwrap_or(0)
-                % LEADER_COLOURS;
+            let colour = self.assign_colour(leader);
             let tooltip = format!("{leader}, term {}", period.term);
             self.draw_rectangle(
                 &format!("t{colour}"),
@@ -270,6 +275,16 @@ impl Chart {
                 self.draw_text("leader", x, baseline, leader);
             }
         }
+    }
+
+    /// The number of a leader's colour, which it keeps for the whole run.
+    fn assign_colour(&mut self, leader: &str) -> usize {
+        let known = self.leaders.iter().position(|name| name == leader);
+        let index = known.unwrap_or(self.leaders.len());
+        if known.is_none() {
+            self.leaders.push(leader.to_owned());
+        }
+        index % LEADER_COLOURS
     }
 
     fn draw_visits(&mut self, site: &SiteHistory) {
@@ -508,6 +523,25 @@ mod tests {
             without_missed_polls(&election_and_outage),
             election_and_outage
         );
+    }
+
+    #[test]
+    fn the_legend_names_the_colour_of_every_leader() {
+        let names = ["n2", "n1", "n2", "n3", "n4", "n5", "n6"];
+        let periods: Vec<_> = (0..)
+            .zip(names)
+            .map(|(index, name)| period(index, Some(name), index))
+            .collect();
+
+        let mut chart = Chart::new(&[], SECOND_NS);
+        chart.draw_leaders(&periods);
+
+        assert_eq!(
+            chart.leaders_by_colour(),
+            ["n2 or n6", "n1", "n3", "n4", "n5"]
+        );
+        let svg = ChartSvg { chart: &chart }.render().unwrap();
+        assert_eq!(svg.matches("class=\"t0\"").count(), 3);
     }
 
     #[test]
