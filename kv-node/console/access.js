@@ -6,7 +6,9 @@
 import {
   decodeBytes as base64ToBytes,
   encode as textToBase64,
+  encodeBytes as bytesToBase64,
   etcd as callEtcd,
+  isDenied,
   prefixEnd,
   userName,
 } from "./api.js";
@@ -17,6 +19,8 @@ import {
 const NO_END = "\u0100";
 /** Keys per request of a listing. */
 const PAGE_SIZE = 200;
+/** Keys per request of a search, which reads all of them. */
+const SEARCH_PAGE_SIZE = 2000;
 /** Number of keys that are searched for leases. */
 export const LEASED_KEYS_MAX = 5000;
 
@@ -95,10 +99,42 @@ async function* listChildren(ranges, prefix, cursor) {
   }
 }
 
-/** @type {(range: Range) => Promise<{ keys: string[], more?: boolean }>} */
-async function readFirstPage(range) {
-  const { kvs = [], more } = await callEtcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE_SIZE });
+/** @type {(range: Range, limit?: number) => Promise<{ keys: string[], more?: boolean }>} */
+async function readFirstPage(range, limit = PAGE_SIZE) {
+  const { kvs = [], more } = await callEtcd("kv/range", { ...toJson(range), keys_only: true, limit });
   return { keys: kvs.map(({ key }) => atob(key)), more };
+}
+
+/**
+ * The keys with a prefix that the user may read, in order. With `afterKey`, only the later ones.
+ * @type {(prefix: string, afterKey: Uint8Array | null) => AsyncGenerator<Uint8Array>}
+ */
+export async function* readableKeys(prefix, afterKey) {
+  let cursor = afterKey ? `${atob(bytesToBase64(afterKey))}\0` : "";
+  for (const { start, end } of await wholeOrReadableRanges(prefix)) {
+    if (cursor < start) cursor = start;
+    while (cursor < end) {
+      const { keys, more } = await readFirstPage({ start: cursor, end }, SEARCH_PAGE_SIZE);
+      yield* keys.map((key) => base64ToBytes(btoa(key)));
+      cursor = more ? `${keys.at(-1)}\0` : end;
+    }
+  }
+}
+
+/**
+ * The range of a prefix or, if that is denied, its readable parts. Throws if none is known.
+ * @type {(prefix: string) => Promise<Range[]>}
+ */
+async function wholeOrReadableRanges(prefix) {
+  const wholeRange = prefixRange(textToBase64(prefix));
+  try {
+    await readFirstPage(wholeRange, 1);
+    return [wholeRange];
+  } catch (error) {
+    const ranges = isDenied(error) ? await readableRanges(prefix) : [];
+    if (!ranges.length) throw error;
+    return ranges;
+  }
 }
 
 /**

@@ -105,7 +105,7 @@ function reached({ from, compacted, isOver }) {
 }
 
 /** A button that loads more, and what it says about the result. `load` resolves to a text, and to whether there is more. */
-function loader(title, load) {
+export function loader(title, load) {
   const note = h("p", { class: "soft", role: "status" });
   const button = h("button", { type: "button", class: "quiet", onclick: press }, title);
   async function press() {

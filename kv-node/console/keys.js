@@ -9,6 +9,7 @@ import { bytes, command, empty, h, keep, number, put, say, span, timeOfDay } fro
 import { focusOn, oneTabStop } from "./focus.js";
 import { deleteFolder } from "./folder.js";
 import { bin, folderHistory, history } from "./history.js";
+import { matchingNames } from "./names.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
 import { fromBytes, INVISIBLE, toBytes, visible } from "./text.js";
@@ -38,7 +39,9 @@ export function open(root, app, address) {
   const list = oneTabStop(h("ul", { class: "tree", "aria-label": "Keys", "data-empty": "Loading …" }));
   const crumbs = h("nav", { class: "crumbs", "aria-label": "Folder" });
   const more = h("button", { class: "quiet", type: "button", hidden: true, onclick: () => load(true) }, "Load more");
-  const deleted = h("div", {});
+  const findButton = h("button", { class: "quiet", type: "button", hidden: true, onclick: findNames }, "Search anywhere in the names");
+  /** The deleted keys, or the keys whose names contain the search text. */
+  const results = h("div", {});
   const search = h("input", { type: "search", placeholder: "Search by prefix", "aria-label": "Search by prefix", oninput: later });
   const live = h("label", { class: "switch" }, h("input", { type: "checkbox", onchange: follow }), "Live");
   const detail = h("section", { class: "card detail", "aria-label": "Details" }, empty("No key selected", "Choose one to see its value and its history."));
@@ -48,7 +51,7 @@ export function open(root, app, address) {
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Keys")),
     h("div", { class: "toolbar" }, search, live, historyButton, deletedButton, h("button", { type: "button", onclick: create }, "New key")),
-    h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, more, deleted, changes), detail),
+    h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, h("div", { class: "buttons" }, more, findButton), results, changes), detail),
   );
   let folder = "";
   let cursor = null;
@@ -61,9 +64,9 @@ export function open(root, app, address) {
   let selected = null;
   /** The prefix whose history is shown while no key is selected. */
   let reviewed = null;
-  /** The search for deleted keys, and their prefix. */
-  let recalling = null;
-  let recalled = null;
+  /** The search that fills `results`, and the prefix of the list when it began. */
+  let searching = null;
+  let searched = null;
   /** All loaded rows, and the prefix that they were loaded for. */
   let rows = [];
   let shown = null;
@@ -88,7 +91,8 @@ export function open(root, app, address) {
   async function load(isNext = false, least = PAGE) {
     const own = ++loading;
     const wanted = prefixOfList();
-    if (wanted !== recalled) forget();
+    if (wanted !== searched) forget();
+    findButton.hidden = wanted === folder;
     // After a change, everything that was loaded is loaded again.
     const count = isNext || wanted !== shown ? PAGE : Math.max(least, rows.length);
     let page;
@@ -214,12 +218,21 @@ export function open(root, app, address) {
     reveal();
   }
 
-  function recall() {
+  function beginSearch() {
     forget();
-    recalling = new AbortController();
-    recalled = prefixOfList();
-    const parent = folderOf(recalled);
-    deleted.replaceChildren(bin(rangeOf(recalled), parent, { choose, review, restore: (what) => reloadAfter(restore(app, what)) }, recalling.signal));
+    searching = new AbortController();
+    searched = prefixOfList();
+  }
+
+  function recall() {
+    beginSearch();
+    const parent = folderOf(searched);
+    results.replaceChildren(bin(rangeOf(searched), parent, { choose, review, restore: (what) => reloadAfter(restore(app, what)) }, searching.signal));
+  }
+
+  function findNames() {
+    beginSearch();
+    results.replaceChildren(matchingNames(folder, searched.slice(folder.length), choose, searching.signal));
   }
 
   async function reloadAfter(isTried) {
@@ -230,8 +243,8 @@ export function open(root, app, address) {
   }
 
   function forget() {
-    recalling?.abort();
-    deleted.replaceChildren();
+    searching?.abort();
+    results.replaceChildren();
   }
 
   async function follow(event) {
@@ -348,7 +361,7 @@ export function open(root, app, address) {
     visits++;
     loading++;
     clearTimeout(timer);
-    for (const one of [watching, recalling, opened]) one?.abort();
+    for (const one of [watching, searching, opened]) one?.abort();
   }
 
   go(address);

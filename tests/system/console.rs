@@ -588,6 +588,7 @@ async fn keys_can_be_browsed_and_changed() {
     let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let client = console.client();
     check_key_browsing(&console, &client).await;
+    check_name_search(&console, &client).await;
     check_key_editing(&console.browser, &client).await;
     check_key_history(&console, &client).await;
     console.stop().await;
@@ -649,6 +650,37 @@ async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
         );
     }
     browser.press("dir/").await;
+}
+
+/// Needs the keys of [`check_key_browsing`].
+async fn check_name_search(console: &ConsoleFixture, client: &Client) {
+    let browser = &console.browser;
+    // The keys in `many/` lie between these two, and take several requests.
+    for key in ["app/db/password", "web/<b>Password"] {
+        put(client, key, "hunter2").await.unwrap();
+    }
+
+    browser.go(&console.url("keys")).await;
+    browser.wait_for_element("//a[.='app/']").await;
+    console.search("password").await;
+    browser.press("Search anywhere in the names").await;
+    browser.press("app/db/password").await;
+    browser.wait_for_element("//pre[.='hunter2']").await;
+    // With `QUORATE_CONSOLE_KEYS`, the search may pause before the second key.
+    if std::env::var_os("QUORATE_CONSOLE_KEYS").is_none() {
+        browser.press("web/<b>Password").await;
+    }
+
+    // In a folder, only its keys are searched. The search continues where it has paused.
+    browser.go(&console.url("keys/many/")).await;
+    browser.wait_for_element("//a[.='0000000/']").await;
+    console.search("x").await;
+    browser.press("Search anywhere in the names").await;
+    browser.wait_for_text("Found 200 in the first 200").await;
+    browser.press("Search further").await;
+    browser
+        .wait_for_element("//section[@class='names']//li[400][.='0000399/x']")
+        .await;
 }
 
 async fn check_key_editing(browser: &Browser, client: &Client) {

@@ -101,6 +101,13 @@ async fn pages_show_what_a_restricted_user_may_read() {
     browser.press("lock/7ffffffffffffff1").await;
     browser.wait_for_text("lease 7ffffffffffffff1: ").await;
 
+    // The search skips `app/secret`, which Bob may not read.
+    browser.press("all keys").await;
+    browser.wait_for_element("//a[.='x/']").await;
+    console.search("e").await;
+    browser.press("Search anywhere in the names").await;
+    browser.wait_for_text("Found 1 in 5 keys.").await;
+
     // The lease of `inbox` is not listed, because Bob may read none of its keys.
     browser.press("Leases & locks").await;
     console

@@ -63,6 +63,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "charts.js": "text/javascript",
     "keys.js": "text/javascript",
     "folder.js": "text/javascript",
+    "names.js": "text/javascript",
     "diff.js": "text/javascript",
     "history.js": "text/javascript",
     "restore.js": "text/javascript",
