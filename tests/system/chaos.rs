@@ -143,6 +143,11 @@ fn the_report_has_a_fault_and_its_diagnosis() {
     let fault_count = 1;
     let run = assert_chaos_passes(dir.path(), &args, fault_count);
     assert!(run.report.contains("member-hangs"), "{}", run.report);
+
+    // A phone hides the header of the table, and shows each cell with its own title. Only the
+    // description of the fault needs none.
+    let column_count = run.report.matches("</th>").count();
+    assert_eq!(run.report.matches(" data-title=").count(), column_count - 1);
 }
 
 /// Checks the same run again, with an empty history.
