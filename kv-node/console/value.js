@@ -102,7 +102,6 @@ export function editable(value) {
 export function viewer(key, value, kubernetesText) {
   // A byte that is not UTF-8 becomes a lone surrogate in `text`, which `isUtf8` detects.
   const text = fromBytes(value);
-  const json = indented(text);
   const views = viewsOf(value, text, kubernetesText);
 
   const contentBox = htmlElement("pre", { tabIndex: 0 });
