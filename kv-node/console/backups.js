@@ -1,9 +1,10 @@
-// Shows the archive and the standby. Takes a backup and saves it on this computer.
+// Shows the scheduled backups, the archive and the standby. Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
 import { archiveCard, RESTORE_FLAGS, standbyCard } from "./archive.js";
 import { clusterTime } from "./clock.js";
 import { bytes, command, h, number, put, saveFile, say, setBusy, setCommand } from "./dom.js";
+import { scheduleCard } from "./schedule.js";
 
 /** Larger backups do not fit into the memory of a page. */
 const BYTES_MAX = 1 << 30;
@@ -18,11 +19,13 @@ export function open(root, app) {
   const state = h("p", { role: "status" });
   const size = h("span", {});
   const button = h("button", { type: "button", onclick: save }, "Save a backup");
+  const schedule = scheduleCard();
   const archive = archiveCard();
   const standby = standbyCard();
   const restoreCommand = command("");
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Backups"), h("p", { class: "soft" }, "A backup contains all keys, leases and users at one revision. Nodes keep serving while it is taken.")),
+    schedule.element,
     archive.element,
     standby.element,
     h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
@@ -60,11 +63,12 @@ export function open(root, app) {
 
   return {
     update({ report }) {
+      schedule.update(report, clusterTime());
       archive.update(report, clusterTime());
       setCommand(restoreCommand, `quorate snapshot restore backup.db ${RESTORE_FLAGS}`);
       standby.update(report.standby);
       // Only a leader knows whether there are any.
-      archive.element.hidden = standby.element.hidden = report.leader === null;
+      schedule.element.hidden = archive.element.hidden = standby.element.hidden = report.leader === null;
       const node = report.members.find((member) => member.id === report.leader)?.node;
       say(size, node ? `The store uses ${bytes(node.db_used_bytes)}, and the file can be larger.` : "");
     },

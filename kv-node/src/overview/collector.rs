@@ -104,6 +104,16 @@ impl ReportJson {
             report["kept_history"] = json!(history);
         }
 
+        // Only the leader saves backups.
+        let scheduled_backups = results
+            .members
+            .iter()
+            .find(|member| cluster.leader == Some(format!("{:x}", member.id)))
+            .and_then(|leader| leader.latest.as_ref()?.scheduled_backups.as_ref());
+        if let Some(backups) = scheduled_backups {
+            report["scheduled_backups"] = json!(backups);
+        }
+
         let balancers = balancers::status(results, cluster.leader.is_some());
         let public_balancers = balancers::without_instances(balancers.clone());
         add_fields(&mut report, json!(public_balancers));

@@ -138,6 +138,7 @@ impl Overview {
             },
             // The status of the archive and of standby replication.
             copies: Some(node.archive_and_standby_report()),
+            scheduled_backups: instruments.scheduled_backups(),
             // The earlier release that must remain able to run this member.
             compatible_with: node.inner.compatible_with.clone(),
             reached_limits: reached_limits(node),

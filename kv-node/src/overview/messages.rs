@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{attribution::ReachedLimit, evidence::Evidence};
 use crate::{
     cluster::membership::report::AutopilotReport,
-    telemetry::instruments::{BucketCounts, LastVote},
+    telemetry::instruments::{BucketCounts, LastVote, ScheduledBackups},
 };
 
 /// Who wants the state of a member. Release 0.1.2 sends `null`, which counts as `Watcher`.
@@ -48,6 +48,9 @@ pub(super) struct StateResponse {
     /// The status of the cluster's archive and standby replication.
     /// Empty unless the member leads; `None` before release 0.1.2.
     pub(super) copies: Option<kv_proto::copies::Copies>,
+    /// `None` without `--backup-dir`, and before release 0.1.6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) scheduled_backups: Option<ScheduledBackups>,
     /// The member's `--compatible-with`, if that flag is set.
     pub(super) compatible_with: Option<String>,
     /// How the member answered the latest request for its vote.

@@ -1,7 +1,7 @@
 //! The console for a user who uses a keyboard or a screen reader, has a wrong clock, or watches a
 //! cluster with a long history.
 
-use quorate_browser::{ENTER, TAB};
+use quorate_browser::{Browser, ENTER, TAB};
 use quorate_harness::{Execute, Launcher, client_command, eventually, put, quorate};
 use serde_json::json;
 
@@ -51,6 +51,27 @@ const FAKE_ARCHIVE: &str = "
         const ranges = [{ backups: 1, first: point(1), last: point(20) }];
         const timelines = [{ number: 1, is_default: true, bytes: 1, rivals: [], ranges }];
         report.archive = { url: 'file:///a b&c', revision: 20, lag_ms: 0, backup_unix_ms: 1, timeline: 1, timelines };
+        return report;
+    };";
+
+/// Reports a schedule whose latest backup is ten minutes old.
+const FAKE_SCHEDULE: &str = "
+    const parse = JSON.parse;
+    JSON.parse = (text) => {
+        const report = parse(text);
+        if (!report?.cluster_id) return report;
+        const latest = { file: 'quorate-c1-000000000020.db', unix_ms: report.at_unix_ms - 600_000 };
+        report.scheduled_backups = { dir: '/var/backups/quorate', interval_ms: 86_400_000, kept: 7, latest };
+        return report;
+    };";
+
+/// Makes all members look like those of a release that does not report its schedule.
+const FAKE_EARLIER_RELEASE: &str = "
+    const parse = JSON.parse;
+    JSON.parse = (text) => {
+        const report = parse(text);
+        if (!report?.cluster_id) return report;
+        for (const { node } of report.members) if (node) node.version = '0.1.5';
         return report;
     };";
 
@@ -135,11 +156,30 @@ async fn suggested_restores_skip_revisions() {
         let path = format!("//code[. = \"{command}\"]");
         browser.wait_for_element(&path).await;
     }
+    check_scheduled_backups(browser).await;
     save_screenshot(browser, "backups").await;
 
     let printed = browser.run(PRINTED_RESTORE_SCRIPT).await;
     console.stop().await;
     check_repeated_restore(printed.as_str().unwrap()).await;
+}
+
+/// The demo has no schedule. The test of the report's fields covers a node that has one.
+async fn check_scheduled_backups(browser: &Browser) {
+    browser.wait_for_text("Give all nodes --backup-dir").await;
+
+    browser.run(FAKE_EARLIER_RELEASE).await;
+    browser
+        .wait_for_text("does not report scheduled backups")
+        .await;
+
+    browser.run(FAKE_SCHEDULE).await;
+    for text in [
+        "saved 10 min ago, as quorate-c1-000000000020.db",
+        "Every 24 h · keeps 7 · in /var/backups/quorate",
+    ] {
+        browser.wait_for_text(text).await;
+    }
 }
 
 /// Restores one backup twice with a printed command. Each cluster must continue above the revisions

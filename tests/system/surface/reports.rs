@@ -109,8 +109,12 @@ async fn unhealthy_cluster_fields() -> Entries {
     entries.extend(collect_report_fields(&node, STATUS, &[".alarms[].kind"], Load::Idle).await);
 
     // Once the node has scanned the keys, the problem that reports the alarm names a key prefix.
-    // Only the route, not the command, has a separate field for such detailed problems.
-    let detailed_fields = [".detailed_problems[].unreachable"];
+    // Only the route, not the command, has a separate field for such detailed problems, and the
+    // backup schedule. A backup is saved even though its command fails.
+    let detailed_fields = [
+        ".detailed_problems[].unreachable",
+        ".scheduled_backups.latest.unix_ms",
+    ];
     let fetch_status = async || node.server.get_json(STATUS.route).await;
     let source = format!("GET {}", STATUS.route);
     entries.extend(fields::wait_for_fields(&source, &detailed_fields, fetch_status).await);

@@ -73,6 +73,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "members.js": "text/javascript",
     "users.js": "text/javascript",
     "archive.js": "text/javascript",
+    "schedule.js": "text/javascript",
     "backups.js": "text/javascript",
     "trace.js": "text/javascript",
     "lesson.js": "text/javascript",

@@ -1521,6 +1521,7 @@ components:
         balancers: {type: array, items: {$ref: "#/components/schemas/Balancer"}, description: "The balancers that report to the cluster. Absent if there are none."}
         balancer_problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "Sites, services and balancers that are down. Absent if there are none."}
         kept_history: {$ref: "#/components/schemas/KeptHistory"}
+        scheduled_backups: {$ref: "#/components/schemas/ScheduledBackups"}
         archive: {$ref: "#/components/schemas/ArchiveState"}
         standby: {$ref: "#/components/schemas/StandbyState"}
         history: {type: string, description: "The cluster's lineage ID, assigned when it first has an archive or a standby."}
@@ -1583,6 +1584,22 @@ components:
       properties:
         oldest_revision: {type: integer, description: "The oldest revision that can be read, watched or reverted to."}
         age_ms: {type: integer, description: "Its age, or that of the first later revision with a recorded time."}
+    ScheduledBackups:
+      type: object
+      description: The leader's backup schedule. Absent without a leader, and if the leader has no `--backup-dir` or runs a release before 0.1.6.
+      required: [dir, interval_ms, kept]
+      properties:
+        dir: {type: string, description: "The directory, on the leader's machine."}
+        interval_ms: {type: integer, format: int64, description: "The time between backups."}
+        kept: {type: integer, format: int64, description: "How many backups are kept."}
+        latest: {$ref: "#/components/schemas/LatestBackup"}
+    LatestBackup:
+      type: object
+      description: The latest scheduled backup. Absent until the leader has found or saved one.
+      required: [file, unix_ms]
+      properties:
+        file: {type: string, description: "The name of the file in the directory."}
+        unix_ms: {type: integer, format: int64, description: "When it was saved."}
     ArchiveState:
       description: The archive's progress. Present only if the cluster has one.
       type: object

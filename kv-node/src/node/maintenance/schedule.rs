@@ -49,7 +49,7 @@ use crate::{
     data_dir::quota,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
-    telemetry::instruments::TimelineEventKind,
+    telemetry::instruments::{LatestBackup, ScheduledBackups, TimelineEventKind},
 };
 
 /// Maximum interval between checks of whether a backup is due.
@@ -150,6 +150,7 @@ struct BackupScheduler {
 
 impl BackupScheduler {
     async fn run(self) {
+        self.publish_status(None);
         loop {
             let failure = self.tick().await.err().map(|error| error.to_string());
             if let Some(error) = &failure {
@@ -170,6 +171,9 @@ impl BackupScheduler {
             return self.back_up_if_due().await;
         }
 
+        // Another leader may delete the backup that this node has saved last.
+        self.publish_status(None);
+
         // A follower may have a directory of its own. It compares the backups now, because by the
         // time it leads, a compaction may have erased the revisions that show a divergence.
         if let Some(backup_dir) = self.backup_dir()
@@ -179,6 +183,26 @@ impl BackupScheduler {
             tracing::debug!(%error, "cannot compare the scheduled backups with the store");
         }
         Ok(())
+    }
+
+    /// Passes the schedule and the latest backup to the cluster status, which must not read the
+    /// directory itself.
+    fn publish_status(&self, latest: Option<&SavedBackup>) {
+        let latest = latest.map(|backup| {
+            let unix_time = backup.saved_at.duration_since(UNIX_EPOCH);
+            LatestBackup {
+                file: backup.entry.name.clone(),
+                unix_ms: unix_time.unwrap_or_default().as_millis() as u64,
+            }
+        });
+        self.node
+            .instruments()
+            .set_scheduled_backups(ScheduledBackups {
+                dir: self.schedule.dir.display().to_string(),
+                interval_ms: self.schedule.interval.as_millis() as u64,
+                kept: self.schedule.kept,
+                latest,
+            });
     }
 
     /// Returns `None` until the cluster has a lineage ID.
@@ -343,15 +367,19 @@ impl BackupScheduler {
         Ok(authors.first().map(|author| author.unix_ms))
     }
 
-    /// Deletes the backups beyond the retained number, and returns the latest one.
+    /// Deletes the backups beyond the retained number, and publishes and returns the latest one.
     async fn rotate(&self, backup_dir: &BackupDir) -> Result<Option<SavedBackup>, ScheduleError> {
         let retained_count = self.schedule.kept;
-        self.run_blocking(backup_dir, move |backup_dir| {
-            backup_dir
-                .rotate(retained_count)
-                .map_err(unreadable_dir_error(backup_dir))
-        })
-        .await
+        let latest = self
+            .run_blocking(backup_dir, move |backup_dir| {
+                backup_dir
+                    .rotate(retained_count)
+                    .map_err(unreadable_dir_error(backup_dir))
+            })
+            .await?;
+
+        self.publish_status(latest.as_ref());
+        Ok(latest)
     }
 
     /// Runs `work` on a blocking thread. If the directory's file server hangs, this keeps waiting

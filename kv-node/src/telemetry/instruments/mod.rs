@@ -6,6 +6,7 @@
 //! balancers are always kept.
 
 mod ages;
+mod backups;
 mod balancers;
 mod clients;
 mod keys;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use crate::runtime::wall_clock::UnixClock;
 
 pub(crate) use ages::RevisionAges;
+pub(crate) use backups::{LatestBackup, ScheduledBackups};
 pub(crate) use balancers::BalancerReports;
 pub(crate) use clients::BusyClients;
 pub(crate) use keys::BusyKeys;
@@ -58,6 +60,7 @@ struct InstrumentsInner {
     balancers: BalancerReports,
     last_vote: Mutex<Option<LastVote>>,
     backup_failure: Mutex<Option<String>>,
+    scheduled_backups: Mutex<Option<ScheduledBackups>>,
 }
 
 /// How this node answered the latest request for its vote.
@@ -182,5 +185,15 @@ impl Instruments {
     /// Why this node cannot save scheduled backups.
     pub(crate) fn backup_failure(&self) -> Option<String> {
         self.0.backup_failure.lock().clone()
+    }
+
+    /// Records the backup schedule and the latest backup.
+    pub(crate) fn set_scheduled_backups(&self, backups: ScheduledBackups) {
+        *self.0.scheduled_backups.lock() = Some(backups);
+    }
+
+    /// `None` if this node has no backup schedule.
+    pub(crate) fn scheduled_backups(&self) -> Option<ScheduledBackups> {
+        self.0.scheduled_backups.lock().clone()
     }
 }
