@@ -1,4 +1,5 @@
-// Shows the scheduled backups, the archive and the standby. Takes a backup and saves it on this computer.
+// Shows the scheduled backups, the archive and the standby. Takes a backup and saves it on this
+// computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
 import { archiveCard, RESTORE_FLAGS, standbyCard } from "./archive.js";

@@ -164,7 +164,7 @@ export function setCommand(element, line, user) {
   if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, withConnection(line, user));
 }
 
-/** Saves bytes as a file on this computer. With this type, browsers neither display them nor add an extension. */
+/** Saves bytes as a file. With this type, browsers neither display them nor add an extension. */
 export function saveFile(name, parts) {
   const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   h("a", { href: url, download: name }).click();

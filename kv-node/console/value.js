@@ -135,7 +135,9 @@ export function viewer(key, value, kubernetesText) {
  */
 const fileNameOf = (key) => fromBytes(key).split("/").at(-1).replace(INVISIBLE, "_") || "value";
 
-/** @type {(value: Uint8Array, text: string, kubernetesText: string | null) => Record<string, View>} */
+/**
+ * @type {(value: Uint8Array, text: string, kubernetesText: string | null) => Record<string, View>}
+ */
 function viewsOf(value, text, kubernetesText) {
   const views = {};
   if (kubernetesText) views.Kubernetes = { data: kubernetesText, render: (part) => [part] };
