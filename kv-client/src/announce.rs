@@ -20,6 +20,8 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use self::claims::Claims;
+#[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
+pub(crate) use self::claims::fuzz::check_claims;
 use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 
 /// TTL of the lease in seconds: a dead instance stays listed for this long.

@@ -45,6 +45,10 @@ mod downgrade;
 mod endpoint;
 mod error;
 mod failover;
+// The tests of the published package have neither `testing` nor quorate-fuzzing.
+#[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzz;
 mod history;
 mod key_range;
 mod lock_queue;

@@ -29,6 +29,8 @@ mod config;
 mod discovery;
 mod flags;
 mod forward;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod pool;
 mod proxy;
 mod request;

@@ -64,6 +64,8 @@ mod cursor;
 mod events;
 mod first_page;
 mod flags;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod health;
 mod list;
 mod live;

@@ -43,7 +43,7 @@ impl Visit {
 }
 
 /// `None` if the header is missing, or is not a plain path.
-fn path_prefix(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn path_prefix(headers: &HeaderMap) -> Option<&str> {
     let prefix = headers.get(FORWARDED_PREFIX)?.to_str().ok()?;
     let prefix = prefix.trim_end_matches('/');
 

@@ -41,6 +41,15 @@ impl RevocationFile {
     /// Reads the lists, and applies them to the trusted certificates.
     pub(crate) fn read(&self, trusted: &[CertificateDer<'_>]) -> Result<Revocations, TlsError> {
         let encoded = files::load_file(self.flag, &self.path, pem::revocation_lists)?;
+        self.apply(&encoded, trusted)
+    }
+
+    /// Parses lists in DER, and applies them to the trusted certificates.
+    pub(crate) fn apply(
+        &self,
+        encoded: &[Vec<u8>],
+        trusted: &[CertificateDer<'_>],
+    ) -> Result<Revocations, TlsError> {
         let trusted = trusted
             .iter()
             .filter_map(|der| X509Certificate::from_der(der).ok());

@@ -1,4 +1,4 @@
-//! Checks of recovery, shared by a fuzz target and a property test.
+//! Checks of recovery and salvage, shared by fuzz targets and property tests.
 
 use std::io;
 use std::sync::mpsc;
@@ -10,6 +10,7 @@ use crate::format::{
     segment_checksum_seed,
 };
 use crate::names::file_name;
+use crate::salvage::SalvagedLog;
 use crate::sim::SimDisk;
 use crate::writer::NUMBERS_EXHAUSTED_MESSAGE;
 use crate::{Disk, Drive, Driven, Entry, Options, Position, Wal};
@@ -53,6 +54,17 @@ fn write_queued_batches(wal: &Wal) {
 pub fn segments(input: &[u8]) {
     for should_fix_checksums in [false, true] {
         check_recovery(&disk_from_input(input, should_fix_checksums));
+    }
+}
+
+/// The fuzz target for salvage. It takes the same inputs as [`segments`].
+///
+/// # Panics
+/// If a salvaged entry cannot be read, is out of order or is reported as lost, or if a log without
+/// damage has other entries when it is opened.
+pub fn salvage(input: &[u8]) {
+    for should_fix_checksums in [false, true] {
+        check_salvage(&disk_from_input(input, should_fix_checksums));
     }
 }
 
@@ -324,6 +336,32 @@ fn check_recovery(disk: &SimDisk) {
     assert_eq!(reopened.vote, Some(Bytes::from_static(b"mine")));
 }
 
+fn check_salvage(disk: &SimDisk) {
+    let Ok(log) = SalvagedLog::read(&*disk.mount(), LOG_ID) else {
+        return;
+    };
+    let first_index = log
+        .purged
+        .map_or(0, |purged| purged.index.saturating_add(1));
+    let entries: io::Result<Vec<Entry>> = log.entries(first_index).collect();
+    let entries = entries.expect("what was salvaged can be read");
+
+    assert!(entries.is_sorted_by(|a, b| a.position.index < b.position.index));
+    for entry in &entries {
+        let index = entry.position.index;
+        assert!(!log.gaps.iter().any(|gap| gap.contains(&index)));
+    }
+
+    let is_intact = log.damage.is_empty() && log.is_end_certain;
+    drop(log);
+    if is_intact && let Ok((wal, recovery)) = Wal::open(disk.mount(), options()) {
+        if recovery.torn.is_none() {
+            assert_eq!(read_contents(&wal).entries, entries);
+        }
+        wal.close();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -334,6 +372,11 @@ mod tests {
     #[test]
     fn twin() {
         quorate_fuzzing::run_as_property_test("wal", seeds(), segments);
+    }
+
+    #[test]
+    fn salvage_twin() {
+        quorate_fuzzing::run_as_property_test("salvage", seeds(), salvage);
     }
 
     #[test]

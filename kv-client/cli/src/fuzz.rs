@@ -76,6 +76,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "mod(\"a\") > \"0\"\nvalue('b') = \"x\\n\\x41\"\n\nput a \"new value\"\nget b --prefix\n\ndel a\nput b -- -1\n",
         "value(`k`) = `v`\r\n\r\nput a {\"x\":1}\nput \"\\ud83e\\udd80\\101\" b --prev-kv=true\n",
         "lease(k) != 1f\ncreate(k)=\"0\"\n\n\n",
+        "names remove --since 10m --until '2026-03-01 14:30' --match 'a*'",
     ]
     .map(|text| text.as_bytes().to_vec())
     .into()

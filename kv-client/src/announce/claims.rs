@@ -4,6 +4,9 @@
 //! rolling deploy would make a service's claim younger than that of any service that waits for the
 //! same path.
 
+#[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
+pub(super) mod fuzz;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_proto::etcdserverpb::RangeRequest;

@@ -1,6 +1,8 @@
 //! The fuzz targets for what peers and clients send. The one for protobuf messages is defined here.
 //! Ordinary tests run them, too.
 
+mod node_json;
+
 use kv_core::{Command, KeyRange, LeaseGrant, LeaseRevoke, State};
 use kv_proto::{authpb, etcdserverpb as pb, peer, v3electionpb as election, v3lockpb as lock};
 use prost::Message;
@@ -12,6 +14,7 @@ use super::{
 };
 use crate::format::{fuzz::check_proposal, samples};
 
+pub use self::node_json::{node_json, node_json_seeds};
 pub use super::{
     gateway::fuzz::{json, json_seeds},
     rest::fuzz::{rest, rest_seeds},
@@ -331,6 +334,11 @@ mod tests {
     #[test]
     fn json() {
         run_as_property_test("json", super::json_seeds(), super::json);
+    }
+
+    #[test]
+    fn node_json() {
+        run_as_property_test("node-json", super::node_json_seeds(), super::node_json);
     }
 
     #[test]

@@ -3,6 +3,8 @@
 
 pub(crate) mod client_info;
 pub(crate) mod connection_login;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 pub(crate) mod headers;
 pub(crate) mod path;
 pub(crate) mod replay;

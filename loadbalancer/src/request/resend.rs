@@ -115,7 +115,7 @@ impl SavedForm {
 
 /// The names and values in a form's body. `None` if a field has no `=` or is not UTF-8, because
 /// the error page would then send different bytes.
-fn parse_fields(body: &str) -> Option<Vec<(String, String)>> {
+pub(super) fn parse_fields(body: &str) -> Option<Vec<(String, String)>> {
     let mut fields = Vec::new();
     for field in body.split_terminator('&') {
         let (name, value) = field.split_once('=')?;

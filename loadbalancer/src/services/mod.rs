@@ -10,6 +10,8 @@
 
 mod expired;
 mod fields;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod instance;
 mod list;
 mod reader;

@@ -4,6 +4,9 @@
 //! messages: after a part of one, clients ignore the status and report `INTERNAL`, which they do
 //! not retry. So the parts of a message wait here until it is complete.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -13,6 +13,8 @@
 mod connect;
 mod early_response;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod grpc_body;
 mod head_scanner;
 mod http1;

@@ -12,7 +12,10 @@ use quorate_fuzzing::{join as join_parts, pieces as split_into_parts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
-use crate::sniff::PREFACE;
+use crate::{
+    frames::{has_request, is_from_quorate},
+    sniff::PREFACE,
+};
 
 // The head of a frame consists of the payload length, the type, the flags and the stream ID.
 const HEAD_BYTES: usize = 9;
@@ -23,6 +26,7 @@ const STREAM_ID_OFFSET: usize = 5;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 
 // Frame flags.
@@ -54,6 +58,7 @@ const AUTHORITY_BYTES_MAX: usize = 300;
 /// # Panics
 /// If anything but an invalid authority changes, or if one reaches h2.
 pub fn authority(input: &[u8]) {
+    check_first_frames(input);
     rewrite_and_check(input);
 
     let mut request_count = 0_u32;
@@ -296,6 +301,36 @@ pub(super) fn encode_string(plain: &[u8], is_huffman: bool) -> Vec<u8> {
         Some(rest) => vec![huffman_flag | 127, rest as u8 | 0x80, (rest >> 7) as u8],
     };
     [length, bytes].concat()
+}
+
+/// Checks what the server reads in the first frames of a connection, before hyper has it. The
+/// payload of a frame is never mistaken for another frame.
+fn check_first_frames(input: &[u8]) {
+    let unframed = [PREFACE.as_slice(), input].concat();
+    let first_half = &unframed[..unframed.len() / 2];
+    assert!(has_request(&unframed) || !has_request(first_half));
+
+    let largest_increment: &[u8] = b"\x7f\xff\x00\x00";
+    let mut received = PREFACE.to_vec();
+    let mut has_headers = false;
+    let mut has_largest_window = false;
+    for part in split_into_parts(input) {
+        if let Some((&[kind, flags], payload)) = part.split_first_chunk() {
+            received.extend(encode_frame(kind, flags, FIRST_STREAM, payload));
+            has_headers |= kind == HEADERS;
+            has_largest_window |= kind == WINDOW_UPDATE && payload == largest_increment;
+        }
+    }
+    assert_eq!(has_request(&received), has_headers);
+    assert_eq!(is_from_quorate(&received), has_largest_window);
+
+    received.extend(encode_frame(
+        WINDOW_UPDATE,
+        NO_FLAGS,
+        CONNECTION_STREAM,
+        largest_increment,
+    ));
+    assert!(is_from_quorate(&received));
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 //!
 //! A *stand-in* is an equivalent copy of a certificate, in a form that webpki accepts.
 
+mod lists;
+
 use std::{sync::LazyLock, time::Duration};
 
 use rcgen::{
@@ -25,6 +27,7 @@ use x509_parser::{
     prelude::FromDer,
 };
 
+pub use self::lists::{revocation_list, revocation_list_seeds};
 use super::{Allowed, ClientVerifier, Revocations, TrustStore, build_root_store};
 use crate::{
     der::{self, BIT_STRING, SEQUENCE},

@@ -18,6 +18,20 @@ use crate::{
     format::fuzz::check_proposal,
 };
 
+/// The limits of a quota are accepted only as an object, and with the numbers that it has.
+pub(in crate::api) fn check_quota_limits(body: &[u8]) {
+    match super::quotas::parse_limits(body) {
+        Ok(limits) => {
+            let fields: serde_json::Map<String, serde_json::Value> =
+                serde_json::from_slice(body).expect("the limits are an object");
+            let number = |name: &str| fields.get(name).and_then(serde_json::Value::as_u64);
+            assert_eq!(limits.bytes_max, number("bytes_max"));
+            assert_eq!(limits.keys_max, number("keys_max"));
+        }
+        Err(problem) => assert!(problem.into_response().status().is_client_error()),
+    }
+}
+
 /// Parses the input as a request: a line with method and URI, headers, an empty line, the body.
 ///
 /// # Panics

@@ -118,7 +118,7 @@ fn parse_prefix(uri: &Uri) -> Result<Bytes, Problem> {
     prefix.ok_or_else(|| Problem::bad_query("the query needs a prefix"))
 }
 
-fn parse_limits(body: &[u8]) -> Result<QuotaLimits, Problem> {
+pub(super) fn parse_limits(body: &[u8]) -> Result<QuotaLimits, Problem> {
     // serde would also accept an array of the two limits.
     let limits = serde_json::from_slice(body)
         .and_then(|fields| serde_json::from_value(Value::Object(fields)));

@@ -13,6 +13,9 @@
 //! configuration, which log entries called amendments change. Its field `disputed` names a lineage
 //! in which the standby and its source have different writes.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+
 use kv_backup::internals::{LogTerms, Term};
 use kv_core::{
     State,
