@@ -130,6 +130,10 @@ class MaintainerScripts(TestInFolder):
         units = [f"stop {unit.name}" for unit in (ROOT / "deploy/systemd").glob("*.service")]
         self.assertCountEqual(self.calls_of("prerm", "remove"), units)
 
+    def test_a_shutdown_stops_the_web_app_before_its_balancer(self):
+        unit = (ROOT / "deploy/systemd/quorate-web.service").read_text()
+        self.assertIn("After=quorate-balancer.service", unit.splitlines())
+
     def test_an_upgrade_stops_and_restarts_nothing(self):
         calls = [
             *self.calls_of("prerm", "upgrade", "1.2.4"),
