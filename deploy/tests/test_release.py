@@ -134,6 +134,19 @@ class MaintainerScripts(TestInFolder):
         unit = (ROOT / "deploy/systemd/quorate-web.service").read_text()
         self.assertIn("After=quorate-balancer.service", unit.splitlines())
 
+    def test_only_a_purge_disables_the_services(self):
+        units = [unit.name for unit in (ROOT / "deploy/systemd").glob("*.service")]
+        enabled = self.folder / "etc/systemd/system/multi-user.target.wants"
+        enabled.mkdir(parents=True)
+        for unit in [*units, "other.service"]:
+            (enabled / unit).symlink_to(f"missing/{unit}")
+
+        postrm = ["env", f"DPKG_ROOT={self.folder}", "sh", ROOT / "deploy/debian/postrm"]
+        subprocess.run([*postrm, "remove"], check=True)
+        self.assertCountEqual(os.listdir(enabled), [*units, "other.service"])
+        subprocess.run([*postrm, "purge"], check=True)
+        self.assertEqual(os.listdir(enabled), ["other.service"])
+
     def test_an_upgrade_stops_and_restarts_nothing(self):
         calls = [
             *self.calls_of("prerm", "upgrade", "1.2.4"),
