@@ -178,6 +178,9 @@ pub(super) fn read_state(
     for span in &mut report.unreadable_spans {
         span.end = span.end.min(end);
     }
+    // An unreadable block beyond the store's revision holds none of its records.
+    report.unreadable_spans.retain(|span| !span.is_empty());
+    reader.block_starts.retain(|first| *first < end);
     report.missing_records = meta.record_tally.records.saturating_sub(scan.tally.records);
     report.lacks_authors = drop_damaged_authors(reader)?;
 
