@@ -31,6 +31,7 @@ use crate::{
 };
 pub use crate::{
     block::fuzz::{block, block_seeds},
+    salvage::fuzz::store_salvage,
     saved_index::fuzz::{saved_index, saved_index_seeds},
 };
 
@@ -39,7 +40,7 @@ const CHUNK_BYTES: usize = 200;
 const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 const NO_LEASE: i64 = 0;
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     Options {
         cache_bytes: 64 << 10,
         // No writer thread.
@@ -56,17 +57,20 @@ fn options() -> Options {
 /// # Panics
 /// If a store opens, but cannot be read, written, or sent.
 pub fn engine(input: &[u8]) {
+    let pairs = split_pairs(input);
+    open_and_exercise(&pairs);
+    open_and_exercise(&seal_pairs(pairs));
+}
+
+pub(crate) fn split_pairs(input: &[u8]) -> Vec<(Bytes, Bytes)> {
     let parts: Vec<Bytes> = split_parts(input)
         .into_iter()
         .map(Bytes::copy_from_slice)
         .collect();
-    let pairs: Vec<(Bytes, Bytes)> = parts
+    parts
         .chunks_exact(2)
         .map(|pair| (pair[0].clone(), pair[1].clone()))
-        .collect();
-
-    open_and_exercise(&pairs);
-    open_and_exercise(&seal_pairs(pairs));
+        .collect()
 }
 
 /// Installs a snapshot from these parts (the header, then the chunks), first unchanged, then with
@@ -229,7 +233,7 @@ fn store_from_commands(commands: Vec<Command>) -> (Store, SimDir) {
     (store, dir)
 }
 
-fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
+pub(crate) fn dir_with_pairs(pairs: &[(Bytes, Bytes)]) -> SimDir {
     let dir = SimDir::new();
     let mut batch = Batch::default();
     for (key, value) in pairs {
@@ -238,7 +242,11 @@ fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
     let engine = dir.engine(FIRST_GENERATION.generation);
     engine.batch(&batch).expect("nothing fails in memory");
     engine.sync().expect("nothing fails in memory");
+    dir
+}
 
+fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
+    let dir = dir_with_pairs(pairs);
     match Store::open_simulated(&dir, options()) {
         // A store can open despite a damaged block, as long as no key is missing. It then reports
         // the damage.
@@ -264,7 +272,7 @@ fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
 }
 
 /// Corrects all checksums, and makes the tallies match the pairs.
-fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
+pub(crate) fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     pairs.sort();
     pairs.dedup_by(|later, first| later.0 == first.0);
 
@@ -547,6 +555,11 @@ mod tests {
     #[test]
     fn engine_target_passes_on_seeds_and_mutations() {
         run_as_property_test("store", super::engine_seeds(), super::engine);
+    }
+
+    #[test]
+    fn store_salvage_target_passes_on_seeds_and_mutations() {
+        run_as_property_test("store-salvage", super::engine_seeds(), super::store_salvage);
     }
 
     #[test]

@@ -14,7 +14,7 @@
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{Changes, Position, internals::UnsweptWrite};
+use kv_core::{Changes, Position, State, internals::UnsweptWrite};
 
 use crate::{
     HistoryError, Store, StoreFault, SweepStep,
@@ -74,6 +74,10 @@ pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> 
     let _maintenance_guard = live.maintenance.lock();
 
     let Range { start, end } = checkpoint.revisions;
+    if start < State::NEVER_COMPACTED {
+        return Ok(());
+    }
+
     // The checkpoint must extend the complete revisions backwards without leaving a gap.
     let is_adjacent = |history_complete_from: i64| (start..=end).contains(&history_complete_from);
     let history_complete_from = live.core.read().history_complete_from;

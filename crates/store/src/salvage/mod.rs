@@ -19,6 +19,8 @@ mod candidates;
 mod correction;
 mod dependencies;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod output;
 mod reader;
 mod replay;

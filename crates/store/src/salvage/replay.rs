@@ -90,20 +90,27 @@ impl Salvage {
         scratch: &Path,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Salvage> {
-        let mut reader = match candidate {
-            Some(candidate) => SalvageReader::open(candidate.engine.clone())?,
-            None => SalvageReader::open(Arc::new(MemEngine::default()))?,
-        };
-        let (state, mut report) = match candidate {
-            Some(candidate) => base_state::read_state(
-                &mut reader,
-                candidate.meta.as_ref(),
-                candidate.engine.is_complete,
-                progress,
-            )?,
-            None => Default::default(),
+        let Some(candidate) = candidate else {
+            let reader = SalvageReader::open(Arc::new(MemEngine::default()))?;
+            return Salvage::new(reader, State::default(), DamageReport::default(), scratch);
         };
 
+        let mut reader = SalvageReader::open(candidate.engine.clone())?;
+        let (state, report) = base_state::read_state(
+            &mut reader,
+            candidate.meta.as_ref(),
+            candidate.engine.is_complete,
+            progress,
+        )?;
+        Salvage::new(reader, state, report, scratch)
+    }
+
+    pub(super) fn new(
+        reader: SalvageReader,
+        state: State,
+        mut report: DamageReport,
+        scratch: &Path,
+    ) -> Result<Salvage> {
         // `unknown_spans` are ranges of revisions in which writes of unknown keys are missing.
         let accuracy = if report.lacks_metadata {
             StateAccuracy::Unknown

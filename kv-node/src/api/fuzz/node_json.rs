@@ -13,7 +13,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
 use crate::{
-    api::rest::fuzz::check_quota_limits, node::replication::source_log::fuzz::check_source_history,
+    api::rest::fuzz::check_quota_limits,
+    node::{
+        archiver::unarchived::fuzz::check_checkpoint,
+        maintenance::compaction::observed::fuzz::check_revision_samples,
+        replication::source_log::fuzz::check_source_history,
+    },
     telemetry::instruments::BalancerReports,
 };
 
@@ -21,7 +26,8 @@ const BALANCERS_MAX: usize = 32;
 const REPORT_TEXT_BYTES_MAX: usize = 64;
 
 /// Reads the input as the limits of a quota, a request to prune leases, the history of a standby's
-/// source, the revision change of a restore, the reports of balancers, and an author's address.
+/// source, the revision change of a restore, the reports of balancers, an author's address, a
+/// checkpoint of unarchived revisions, and the samples of auto-compaction.
 ///
 /// # Panics
 /// If something is accepted that exceeds a limit, or changes when it is written and read again.
@@ -32,6 +38,8 @@ pub fn node_json(input: &[u8]) {
     check_round_trip::<RevisionChange>(input);
     check_balancer_reports(input);
     check_ended_leases(&String::from_utf8_lossy(input));
+    check_checkpoint(input);
+    check_revision_samples(input);
 }
 
 /// Valid inputs for each parser.
@@ -46,6 +54,8 @@ pub fn node_json_seeds() -> Vec<Vec<u8>> {
         r#"{"site":{"state":"up","instances":[{"name":"w","requests_per_s":1.5}]}}"#,
         r#"{"version":"1","store":{"listener":{"ip":"::1","port":1},"usable":2}}"#,
         "10.0.0.9;ttl=0:60,153:3600,200:0",
+        r#"[{"start":3,"end":6},3,null]"#,
+        r#"[[{"secs":60,"nanos":0},2],[{"secs":4000,"nanos":5},9]]"#,
     ];
     let mut seeds: Vec<Vec<u8>> = texts.map(|text| text.as_bytes().to_vec()).into();
 

@@ -7,6 +7,9 @@
 //! `limit_sweeps` sets the revision up to which a sweep may delete records. The store itself
 //! remembers across restarts which compacted revisions it still has.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+
 use std::{fs, io, ops::Range, path::Path, sync::atomic::Ordering, time::Duration};
 
 use kv_core::State;
@@ -225,8 +228,11 @@ fn resume_from_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read?,
     };
+    resume_from_json(store, &json)
+}
 
-    let (revisions, records, first_author) = serde_json::from_slice(&json)?;
+fn resume_from_json(store: &Store, json: &[u8]) -> io::Result<()> {
+    let (revisions, records, first_author) = serde_json::from_slice(json)?;
     retained::resume(
         store,
         &Checkpoint {

@@ -4,7 +4,7 @@
 //! node's own running time ([`observed`]). Neither depends on how long this node has been a member,
 //! or on a single reading of a wall clock, so a wrong clock can only delay a compaction.
 
-mod observed;
+pub(crate) mod observed;
 mod when_full;
 
 use std::{

@@ -4,6 +4,9 @@
 //! a clock that has jumped. This node's running time can. The samples are kept in the data
 //! directory, so that the running time adds up across restarts.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
+
 use std::{collections::VecDeque, path::Path, time::Duration};
 
 use kv_process::private;
