@@ -108,7 +108,8 @@ async fn deleted_secrets_are_in_no_file_after_the_logs_are_erased() {
     let revision = put(&client, "kept", "value").await.unwrap();
     run(&format!("compact {revision}")).await.assert_success();
     let refused = run("defrag --erase-log").await;
-    refused.assert_failure(1, "a member is down or behind");
+    let message = "quorate: the leader cannot erase its log while a member is down or behind";
+    refused.assert_failure(1, message);
 
     // Only the flag makes `defrag` touch the log.
     run("defrag").await.assert_success();

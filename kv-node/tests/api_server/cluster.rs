@@ -1,8 +1,13 @@
 //! etcd's Cluster and Maintenance services, on a cluster of one.
 
+use std::sync::Arc;
+
+use kv_node::Env;
 use kv_proto::etcdserverpb as pb;
+use kv_proto::internals::erase_log::{ENABLED, ERASE_LOG_HEADER, LOG_ERASED_HEADER};
+use kv_wal::{Wal, sim::SimDisk};
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::api_server::harness::TestServer;
 use crate::common::{TEST_TIMEOUT, wait_until};
@@ -329,6 +334,36 @@ async fn defragment_reports_space_held_by_a_backup() {
         .defragment(pb::DefragmentRequest {})
         .await
         .unwrap();
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_log_on_a_full_disk_is_not_reported_as_erased() {
+    let disk = Arc::new(SimDisk::new());
+    let log_disk = disk.clone();
+    let env = Env {
+        log: Arc::new(move |_, options| Ok(Wal::open(log_disk.mount(), options)?)),
+        ..Env::real()
+    };
+    let server = TestServer::start_with_env(env).await;
+    let erase_log = async || {
+        let mut request = Request::new(pb::DefragmentRequest {});
+        let enabled = ENABLED.parse().unwrap();
+        request.metadata_mut().insert(ERASE_LOG_HEADER, enabled);
+        server.maintenance().defragment(request).await
+    };
+
+    disk.refuse_writes(true);
+    let message =
+        "quorate: erasing the log has not finished, see the messages of this node and try again";
+    assert_eq!(
+        grpc_error(erase_log().await),
+        (Code::Unavailable, message.to_owned())
+    );
+
+    disk.refuse_writes(false);
+    let response = erase_log().await.unwrap();
+    assert!(response.metadata().contains_key(LOG_ERASED_HEADER));
     server.stop().await;
 }
 

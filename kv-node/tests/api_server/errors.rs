@@ -140,9 +140,10 @@ fn every_error_message_is_covered_by_a_test() {
         "../../tests/sim/src/scenarios",
         "../../tests/system/space",
     ];
-    let tests = dirs
+    let mut tests = dirs
         .map(|dir| read_test_sources(&manifest_dir.join(dir)))
         .concat();
+    tests += include_str!("../../../tests/system/erasing.rs");
     let texts = error_texts();
     // Guards against a change of the sources after which no texts are found.
     assert!(texts.len() > 60, "{texts:?}");
