@@ -40,18 +40,21 @@ async fn a_client_does_not_notice_that_its_calls_reach_different_nodes() {
     put_eventually(&client, "key", "first").await;
 
     assert_watches_begin_after_own_writes(&client).await;
-    wait_until_statuses_come_from_the_leader(&client, &format!("127.0.0.1:{port}")).await;
+    wait_until_statuses_come_from_the_leader(port).await;
 }
 
-async fn wait_until_statuses_come_from_the_leader(client: &Client, endpoint: &str) {
+async fn wait_until_statuses_come_from_the_leader(port: u16) {
+    let url = format!("http://127.0.0.1:{port}/v3/maintenance/status");
+    let http = reqwest::Client::new();
     eventually("only statuses of the leader", || async {
         // Enough for a rotation to reach every node.
         for _ in 0..6 {
-            let status = client.status(endpoint).await;
-            let status = status.map_err(|error| error.to_string())?;
-            let member_id = status.header.unwrap().member_id;
-            if member_id != status.leader {
-                return Err(format!("the follower {member_id:x} has answered"));
+            let response = http.post(&url).body("{}").send().await.unwrap();
+            let text = response.text().await.unwrap();
+            let status: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let leader = &status["leader"];
+            if leader.is_null() || *leader != status["header"]["member_id"] {
+                return Err(format!("not the status of the leader: {status}"));
             }
         }
         Ok(())

@@ -88,6 +88,8 @@ impl<'a> ClientRequest<'a> {
             // A web app opts in with a parameter in the request's query.
             resend::is_declared_safe(&parts.uri)
         };
+        // Only programs that were written for etcd are held.
+        let hold = rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers));
 
         ClientRequest {
             parts: Cow::Borrowed(parts),
@@ -104,9 +106,10 @@ impl<'a> ClientRequest<'a> {
             // Unlike `is_open_ended`, this also covers the `Watch` of gRPC's health service.
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, rpc),
             // etcdctl moves the leadership only through an endpoint whose status is that of the
-            // leader. The revision in the status would also go backwards between nodes.
-            prefers_leader: matches!(rpc, Some(Rpc::Status | Rpc::MoveLeader)),
-            hold: rpc.and_then(|rpc| CallHold::start(rpc, &parts.headers)),
+            // leader. The revision in the status would also go backwards between nodes. Our own
+            // client must keep its turns, because `defrag` recognizes a balancer by them.
+            prefers_leader: hold.is_some() && matches!(rpc, Some(Rpc::Status | Rpc::MoveLeader)),
+            hold,
             executions: 0,
             response_timeout: pool.response_timeout(),
             retry_budget: &pool.retry_budget,

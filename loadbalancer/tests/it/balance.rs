@@ -36,7 +36,7 @@ async fn requests_on_one_connection_are_distributed_round_robin() {
 }
 
 #[tokio::test]
-async fn the_status_and_a_leader_transfer_go_to_the_leader() {
+async fn the_status_and_a_leader_transfer_of_an_etcd_client_go_to_the_leader() {
     let nodes = [
         TestBackend::echo("a").await,
         TestBackend::echo("b").await,
@@ -46,18 +46,23 @@ async fn the_status_and_a_leader_transfer_go_to_the_leader() {
     let fixture = Fixture::with_nodes(&nodes.each_ref()).await;
     let client = fixture.connect_http2().await;
 
-    for (method, expected_counts) in [
-        ("Status", [0, 3, 0]),
-        ("MoveLeader", [0, 6, 0]),
-        ("Defragment", [1, 7, 1]),
+    let etcdctl = "client-api-version";
+    let quorate = "quorate-client";
+    for (header, method, expected_counts) in [
+        (etcdctl, "Status", [0, 3, 0]),
+        (etcdctl, "MoveLeader", [0, 6, 0]),
+        (etcdctl, "Defragment", [1, 7, 1]),
+        (quorate, "Status", [2, 8, 2]),
     ] {
         let path = format!("/etcdserverpb.Maintenance/{method}");
         for _ in 0..3 {
-            client.call(&path, "x").await;
+            let mut request = grpc_request(&path, full_body("x"));
+            request.headers_mut().insert(header, "1".parse().unwrap());
+            assert_eq!(client.send(request).await.unwrap().status(), 200);
         }
 
         let counts = nodes.each_ref().map(TestBackend::request_count);
-        assert_eq!(counts, expected_counts, "{method}");
+        assert_eq!(counts, expected_counts, "{header}, {method}");
     }
 }
 
