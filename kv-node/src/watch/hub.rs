@@ -19,8 +19,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::{
-    AddError, CONCURRENT_READS_MAX, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest,
-    Subscription, WatchPriority, WatchSpec,
+    AddError, CONCURRENT_READS_MAX, EncodingTurns, Event, FEEDS_MAX, Feed, Filter,
+    INBOXES_BYTES_MAX, Interest, Subscription, WatchPriority, WatchSpec,
     accounts::Accounts,
     holders::WatchCounts,
     inbox::Inbox,
@@ -45,6 +45,7 @@ struct HubInner {
     read_permits: Semaphore,
     interner: Mutex<EventInterner>,
     priority: Arc<WatchPriority>,
+    encoding_turns: EncodingTurns,
     inboxes_bytes: Arc<AtomicUsize>,
     counters: Counters,
     watch_counts: Mutex<WatchCounts>,
@@ -124,6 +125,7 @@ impl Hub {
                 read_permits: Semaphore::new(CONCURRENT_READS_MAX),
                 interner: Mutex::default(),
                 priority: Arc::default(),
+                encoding_turns: EncodingTurns::default(),
                 inboxes_bytes: Arc::default(),
                 counters: Counters::default(),
                 watch_counts: Mutex::default(),
@@ -264,6 +266,11 @@ impl Hub {
     /// Makes new writes yield while watches do not keep up because this node is too slow.
     pub(crate) fn priority(&self) -> &Arc<WatchPriority> {
         &self.shared.priority
+    }
+
+    /// Where a stream waits before it encodes something large as JSON.
+    pub(crate) fn encoding_turns(&self) -> &EncodingTurns {
+        &self.shared.encoding_turns
     }
 
     /// The next events from a revision on, of all keys, if they are in memory.

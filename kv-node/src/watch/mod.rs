@@ -33,6 +33,7 @@ mod interned;
 mod priority;
 mod recent;
 mod subscription;
+mod turns;
 
 // An `Account` identifies a user from creation to deletion. `AccountEnd` says why it has ended.
 pub(crate) use accounts::{Account, AccountEnd};
@@ -43,6 +44,7 @@ pub use hub::{Hub, HubStats};
 pub use index::Interest;
 pub(crate) use priority::WatchPriority;
 pub use subscription::{Subscription, SubscriptionError};
+pub(crate) use turns::EncodingTurns;
 
 /// Maximum number of watches in one feed. Further ones are refused.
 pub const FEED_WATCHES_MAX: usize = 1 << 16;

@@ -211,7 +211,7 @@ impl Gateway {
             .await?;
 
         if method.is_server_streaming() {
-            responses::streaming_response(call_responses).await
+            responses::streaming_response(call_responses, &self.api).await
         } else {
             responses::unary_response(call_responses, &self.api, source).await
         }

@@ -9,6 +9,7 @@ use axum::{
 use futures::stream;
 use http::{HeaderValue, Method, StatusCode, header};
 use kv_proto::internals::{ERROR_HEADER, OUTCOME_HEADER};
+use prost::Message;
 use prost_reflect::DynamicMessage;
 use serde_json::json;
 use tonic::{Code, Status};
@@ -117,25 +118,31 @@ pub(super) async fn unary_response(
 
 /// The response of a method that returns a stream. As in etcd, the headers wait for the first
 /// message, so that an error before that message can set the HTTP status.
-pub(super) async fn streaming_response(mut responses: CallResponses) -> Result<Response, Status> {
+pub(super) async fn streaming_response(
+    mut responses: CallResponses,
+    api: &Api,
+) -> Result<Response, Status> {
     let first = responses.next().await?;
 
     // The state holds the first message until it is sent. A state of `None` ends the stream.
-    let state = first.map(|message| (Some(message), responses));
+    let state = first.map(|message| (Some(message), responses, api.node().hub().clone()));
     let lines = stream::unfold(state, |state| async {
-        let (prefetched, mut responses) = state?;
+        let (prefetched, mut responses, hub) = state?;
         let message = match prefetched {
             Some(message) => Ok(Some(message)),
             None => responses.next().await,
         };
 
         let line = match message {
-            Ok(Some(message)) => result_line(&message),
+            Ok(Some(message)) => {
+                hub.encoding_turns().wait(message.encoded_len()).await;
+                result_line(&message)
+            }
             Ok(None) => return None,
             Err(status) => Err(status),
         };
         match line {
-            Ok(line) => Some((Ok::<_, Infallible>(line), Some((None, responses)))),
+            Ok(line) => Some((Ok::<_, Infallible>(line), Some((None, responses, hub)))),
             Err(status) => Some((Ok(error_line(&status)), None)),
         }
     });

@@ -260,7 +260,15 @@ impl WatchStream {
 
         let all_watches = None;
         let message = match notification {
-            Some(Notification::Events { events, .. }) => return Some(self.encode_events(events)),
+            Some(Notification::Events { events, .. }) => {
+                let sizes = events
+                    .iter()
+                    .map(|event| value_bytes(event, self.with_prev));
+                let largest = sizes.max().unwrap_or(0);
+                let turns = self.session.node().hub().encoding_turns();
+                turns.wait(largest).await;
+                return Some(self.encode_events(events));
+            }
             Some(Notification::Compacted { compacted, .. }) => {
                 self.has_ended = true;
                 Message::default()
@@ -307,6 +315,17 @@ impl WatchStream {
             )
         }))
     }
+}
+
+/// The size of the values that a client receives with an event.
+fn value_bytes(event: &Event, with_prev: bool) -> usize {
+    let current = match &event.record {
+        Record::Put(kv) => Some(kv),
+        Record::Delete { .. } => None,
+    };
+    let previous = with_prev.then(|| event.previous()).flatten();
+    let kvs = current.into_iter().chain(previous);
+    kvs.map(|kv| kv.value.len()).sum()
 }
 
 fn event_json(event: &Event, with_prev: bool) -> String {
