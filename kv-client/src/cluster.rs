@@ -201,7 +201,7 @@ async fn request_log_erasure(channel: Channel) -> Result<(), Status> {
     let response = service.defragment(request).await?;
     if !response.metadata().contains_key(LOG_ERASED_HEADER) {
         return Err(Status::unimplemented(
-            "this server has not erased its log: it runs etcd or an older release",
+            "this server has defragmented, but not erased its log: it runs etcd or an older release",
         ));
     }
     Ok(())

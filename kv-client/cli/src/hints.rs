@@ -151,6 +151,9 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::SnapshotBeingRead => {
             "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete"
         }
+        ErrorCode::LogNeeded => {
+            "start or remove the member that `status` reports, and run the whole command again"
+        }
         ErrorCode::NoWebApp => {
             "this is a balancer's web port; use its client port, 2379 by default"
         }

@@ -25,6 +25,7 @@ pub enum ErrorCode {
     PrefixQuotaExceeded,
     // Disk space cannot be freed while a backup or snapshot is being read.
     SnapshotBeingRead,
+    LogNeeded,
     // The cluster is a standby: a replica of another cluster.
     NotPromoted,
     EmptyKey,
@@ -139,6 +140,7 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
         "snapshot_read",
         messages::SNAPSHOT_BEING_READ,
     ),
+    (ErrorCode::LogNeeded, "log_needed", messages::LOG_NEEDED),
     (
         ErrorCode::NotPromoted,
         "not_promoted",

@@ -17,6 +17,8 @@ pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 pub const DISK_FULL: &str = "quorate: no space left on the disk of this node";
 pub const SNAPSHOT_BEING_READ: &str =
     "quorate: not all space is free yet: a backup or snapshot is being read";
+pub const LOG_NEEDED: &str =
+    "quorate: the leader cannot erase its log while a member is down or behind";
 pub const NOT_PROMOTED: &str =
     "quorate: this cluster is a standby: it can be used once it has been promoted";
 pub const EMPTY_KEY: &str = "etcdserver: key is not provided";

@@ -425,7 +425,7 @@ errors! {
         Code::ResourceExhausted,
         Http::CONFLICT,
         "log_needed",
-        "quorate: the leader cannot erase its log while a member is down or behind",
+        messages::LOG_NEEDED,
     );
     const LOG_NOT_ERASED: ErrorInfo = outcome_unknown(
         "log_not_erased",

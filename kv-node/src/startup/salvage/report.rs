@@ -180,6 +180,9 @@ impl<'a> SalvageReport<'a> {
         if self.members > 1 {
             lines.push(OTHER_MEMBERS_NOTE.into());
         }
+        if changes.saved_keys == 0 {
+            return lines;
+        }
 
         lines.push("An import overwrites these keys in the cluster, and deletes none.".into());
         lines.push(format!(
