@@ -146,7 +146,7 @@ async fn assert_protection_can_only_be_added(
     assert!(running.wait_for_exit(DEADLINE).await.success());
 
     for (name, flags, error) in [
-        ("plain", plain, "with TLS (--cert-file)"),
+        ("plain", plain, "with TLS (--cert-file or --site-cert-file)"),
         ("tls", tls.as_str(), "with client certificates"),
     ] {
         let mut weaker = start(cluster, name, port, flags);

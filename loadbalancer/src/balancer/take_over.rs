@@ -54,7 +54,7 @@ fn check_protection(port: &BoundPort) -> Result<(), StartError> {
     }
 
     let missing = match port.protection {
-        Protection::Plain => "TLS (--cert-file)",
+        Protection::Plain => "TLS (--cert-file or --site-cert-file)",
         Protection::Tls => "client certificates (--trusted-ca-file)",
         Protection::ClientCertificates => "a feature of a later release",
     };
