@@ -13,8 +13,8 @@
 //! Any other change to the names, such as a deletion or a block, makes listeners read the list
 //! again. Only the store knows which name moves up to fill a page.
 //!
-//! A restored store reuses revisions. The client library resumes a watch there as if nothing had
-//! happened, so the feed checks the store each time, and starts a new watch if it was replaced.
+//! A restored store can reuse revisions. The client library resumes a watch there as if nothing
+//! had happened, so the feed checks the store each time, and starts a new watch if it was replaced.
 
 use crate::list::read_version;
 use crate::registry::Registry;
@@ -58,7 +58,7 @@ pub(crate) struct NameBatch {
 /// The events of consecutive batches.
 #[derive(Clone)]
 pub(crate) struct EventChunk {
-    /// Identifies the chunk. A revision could not, because a restored store reuses revisions.
+    /// Identifies the chunk. A revision could not, because a restored store can reuse revisions.
     pub first_batch: Arc<NameBatch>,
     pub last_revision: i64,
     pub events: Bytes,
