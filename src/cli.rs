@@ -341,7 +341,8 @@ fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> Mai
         match translate_node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,
             Err(error) => {
-                usage::report_error(&current_command(), &UsageError(error).into());
+                // `process::exit` takes no `ExitCode`.
+                let _ = usage::report_error(&current_command(), &UsageError(error).into());
                 std::process::exit(usage::EXIT_CODE.into());
             }
         }

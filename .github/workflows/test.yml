@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 45
     env:
       # Lints and rustdoc's JSON change with each release. scripts/test reads this line.
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy

@@ -31,9 +31,7 @@ pub fn segment(input: &[u8]) {
     check_object(input.to_vec().into());
 
     let mut object = Vec::new();
-    for pair in split_into_parts(input).chunks_exact(2) {
-        let header_json = pair[0];
-        let payload = pair[1];
+    for &[header_json, payload] in split_into_parts(input).as_chunks().0 {
         check_object(encode_segment(header_json, payload));
 
         let encoded = encode_segment(header_json, &compress(payload));

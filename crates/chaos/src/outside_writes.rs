@@ -30,7 +30,7 @@ pub(crate) async fn record(
                 }
                 // The run continues without the watch. The checkers assume that the web apps may
                 // have created any revision that it has not delivered.
-                return std::future::pending().await;
+                std::future::pending::<Infallible>().await;
             }
         }
     }

@@ -68,8 +68,10 @@ pub(crate) fn split_pairs(input: &[u8]) -> Vec<(Bytes, Bytes)> {
         .map(Bytes::copy_from_slice)
         .collect();
     parts
-        .chunks_exact(2)
-        .map(|pair| (pair[0].clone(), pair[1].clone()))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|[key, value]| (key.clone(), value.clone()))
         .collect()
 }
 

@@ -121,5 +121,6 @@ fn sent_password(headers: &HeaderMap) -> &str {
 /// A fast hash is enough, because nobody can guess a password of 128 random bits. Comparing hashes
 /// also keeps the duration of the comparison from revealing a password.
 fn hash(password: &str) -> String {
-    format!("{:x}", Sha256::digest(password))
+    let digest = Sha256::digest(password);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

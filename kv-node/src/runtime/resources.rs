@@ -7,7 +7,7 @@ use std::{
     sync::LazyLock,
 };
 
-use sysinfo::{MemoryRefreshKind, System};
+use sysinfo::{MemoryRefreshKind, RefreshKind, System};
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The files with a limit for memory, of cgroups v2 and v1.
@@ -54,10 +54,10 @@ impl ResourceSources {
             paths.filter(|path| path.exists()).collect()
         };
 
-        let mut system = System::new();
-        system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+        let ram = RefreshKind::nothing().with_memory(MemoryRefreshKind::nothing().with_ram());
+        let system = System::new_with_specifics(ram);
         ResourceSources {
-            machine_memory_bytes: system.total_memory(),
+            machine_memory_bytes: system.map_or(0, |system| system.total_memory()),
             memory_limit_files: existing_files(&MEMORY_LIMIT_FILES),
             cpu_stat_files: existing_files(&["cpu.stat"]),
         }
@@ -165,7 +165,7 @@ fn resident_bytes() -> Option<u64> {
     use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
     let pid = sysinfo::get_current_pid().ok()?;
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     let memory = ProcessRefreshKind::nothing().with_memory();
     let remove_dead_processes = false;
     system.refresh_processes_specifics(

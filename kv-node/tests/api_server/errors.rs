@@ -110,9 +110,10 @@ fn string_literals(line: &str) -> Vec<&str> {
         is_escaped = c == '\\' && !is_escaped;
     }
 
-    quote_offsets
-        .chunks_exact(2)
-        .map(|pair| &line[pair[0] + 1..pair[1]])
+    let (pairs, _) = quote_offsets.as_chunks();
+    pairs
+        .iter()
+        .map(|&[open, close]| &line[open + 1..close])
         .collect()
 }
 

@@ -37,7 +37,7 @@ impl RetryBudget {
     /// Takes the tokens for one retry. Returns `false` if there are too few.
     pub(crate) fn try_withdraw(&self) -> bool {
         self.tokens
-            .fetch_update(Relaxed, Relaxed, |tokens| {
+            .try_update(Relaxed, Relaxed, |tokens| {
                 tokens.checked_sub(REQUESTS_PER_RETRY)
             })
             .is_ok()

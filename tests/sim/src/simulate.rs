@@ -143,7 +143,7 @@ impl SimulateArgs {
         let limit = if is_budget_spent { 1 } else { seeds };
 
         // The count before the increment is the offset from the first seed.
-        let offset = started_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+        let offset = started_count.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
             (count < limit).then(|| count + 1)
         });
         self.from.checked_add(offset.ok()?)

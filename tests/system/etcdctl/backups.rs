@@ -93,10 +93,9 @@ fn save_and_count_leaves(target: &Target, backup: &Path) -> usize {
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
 
     // A bbolt page has its flags at offset 8.
-    let leaves = file
-        .chunks_exact(PAGE_BYTES)
-        .filter(|page| page[8..10] == LEAF_FLAGS);
-    leaves.filter(|leaf| starts_with_revision(leaf)).count()
+    let (pages, _) = file.as_chunks::<PAGE_BYTES>();
+    let leaves = pages.iter().filter(|page| page[8..10] == LEAF_FLAGS);
+    leaves.filter(|leaf| starts_with_revision(*leaf)).count()
 }
 
 /// Whether a leaf belongs to the bucket of keys. Only that bucket is keyed by revisions, which

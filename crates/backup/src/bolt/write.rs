@@ -321,8 +321,8 @@ impl PageBuilder {
             value.len() as u32,
         ];
         let mut element = [0; ELEMENT_BYTES];
-        for (field, number) in element.chunks_exact_mut(4).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in element.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
 
         self.elements.push(element);

@@ -101,7 +101,7 @@ pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node
 
 /// Reads a property of a process. Returns `None` if the process does not exist.
 fn process_property<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     let refresh_kind = ProcessRefreshKind::nothing().without_tasks();
     let remove_dead = true;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), remove_dead, refresh_kind);

@@ -118,7 +118,10 @@ impl DemoChild {
 }
 
 fn list_processes() -> Vec<ProcessInfo> {
-    let mut system = System::new();
+    // This fails only on a system that sysinfo does not support.
+    let Ok(mut system) = System::new() else {
+        return Vec::new();
+    };
     let refresh_kind = ProcessRefreshKind::nothing()
         .without_tasks()
         .with_cmd(UpdateKind::Always);

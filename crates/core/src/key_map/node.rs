@@ -251,10 +251,10 @@ impl<V, S: Summary<V>> Node<V, S> {
                 let first_child = first.map_or(0, |key| page.child_index(key));
                 let last_child = end.map_or(page.values.len() - 1, |key| page.child_index(key));
                 let mut total = 0;
-                for child in first_child..=last_child {
-                    let first = if child == first_child { first } else { None };
-                    let end = if child == last_child { end } else { None };
-                    total += page.values[child].sum(first, end, cached_sum, measure);
+                for (index, child) in (first_child..=last_child).zip(&page.values[first_child..]) {
+                    let first = if index == first_child { first } else { None };
+                    let end = if index == last_child { end } else { None };
+                    total += child.sum(first, end, cached_sum, measure);
                 }
                 total
             }

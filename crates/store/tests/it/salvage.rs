@@ -8,6 +8,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -236,7 +237,7 @@ fn without_a_saved_index_all_earlier_keys_are_doubtful() {
     let (losses, _) = workload.corrupt_and_salvage(flip_bits(LAST_VALUE_OF_B, ALL_BITS));
     assert_eq!(losses.doubtful_keys, ["a", "b"]);
     // It is unknown which key was written at revision 4.
-    assert_eq!(losses.unknown_revisions, [4..=4]);
+    assert_eq!(losses.unknown_revisions, [RangeInclusive::new(4, 4)]);
 }
 
 #[test]

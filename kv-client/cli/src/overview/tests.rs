@@ -55,7 +55,7 @@ pub(crate) fn sample_cluster() -> Cluster {
         role: role.to_owned(),
         health: "healthy".to_owned(),
         lag: Some(100 - last_index),
-        round_trip_us: Some(210).filter(|_| role != "leader"),
+        round_trip_us: (role != "leader").then_some(210),
         node: Some(NodeReport {
             version: "0.1.0".to_owned(),
             uptime_ms: 3_700_000,

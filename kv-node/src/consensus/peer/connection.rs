@@ -135,6 +135,10 @@ impl Connection {
     }
 
     /// Sends a request and returns the response, each encoded as a frame.
+    #[expect(
+        clippy::result_large_err,
+        reason = "openraft's error has room for a member"
+    )]
     async fn call<Req, Resp, F>(
         &mut self,
         kind: RPCTypes,
@@ -202,6 +206,10 @@ impl NetBackoff<TypeConfig> for Connection {
 }
 
 /// Opens a stream of AppendEntries.
+#[expect(
+    clippy::result_large_err,
+    reason = "openraft's error has room for a member"
+)]
 pub(crate) async fn open_append_stream(
     client: &mut Client,
     frames: impl IntoStreamingRequest<Message = Frame>,
@@ -263,6 +271,10 @@ fn track_acknowledgement(
 impl Connection {
     /// Sends the first request of `input` on the heartbeat stream, which is reopened if it is
     /// not open for the request's term. Returns a stream with the single response.
+    #[expect(
+        clippy::result_large_err,
+        reason = "openraft's error has room for a member"
+    )]
     async fn send_heartbeat<'s, S>(
         &mut self,
         mut input: S,

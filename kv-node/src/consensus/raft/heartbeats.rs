@@ -84,6 +84,10 @@ impl HeartbeatStream {
 
     /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other
     /// heartbeats.
+    #[expect(
+        clippy::result_large_err,
+        reason = "openraft's error has room for a member"
+    )]
     pub(crate) async fn send(
         &mut self,
         heartbeat: AppendEntriesRequest<TypeConfig>,

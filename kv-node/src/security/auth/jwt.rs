@@ -119,12 +119,10 @@ impl Jwt {
 
         let (signing_key, verifying_key) =
             if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
-                let secret = keys::read_secret(priv_key.ok_or(missing_key("priv-key"))?)
-                    .map_err(JwtError::UnreadableSecret)?;
-                (
-                    Some(EncodingKey::from_secret(&secret)),
-                    DecodingKey::from_secret(&secret),
-                )
+                let path = priv_key.ok_or(missing_key("priv-key"))?;
+                let (signing_key, verifying_key) =
+                    keys::read_secret(path).map_err(JwtError::UnreadableSecret)?;
+                (Some(signing_key), verifying_key)
             } else {
                 let signing_key = priv_key
                     .map(|path| {

@@ -134,7 +134,8 @@ impl MemberObserver {
         select_samples: fn(&mut Observations) -> &mut Vec<Sample>,
     ) {
         let mut pending = JoinSet::new();
-        for sample_index in 0.. {
+        let mut sample_index = 0;
+        loop {
             let sent_at = Instant::now();
             select_samples(&mut self.observations.lock()).push(Sample {
                 sent_at,
@@ -151,6 +152,7 @@ impl MemberObserver {
                         is_ok,
                     });
             });
+            sample_index += 1;
             sleep(REQUEST_INTERVAL).await;
         }
     }

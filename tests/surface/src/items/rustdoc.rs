@@ -8,7 +8,7 @@ use rustdoc_types::Crate;
 use serde::Deserialize;
 
 /// The format for which our version of `public-api` was written.
-const FORMAT: u32 = 57;
+const FORMAT: u32 = 61;
 
 #[derive(Deserialize)]
 struct FormatHeader {

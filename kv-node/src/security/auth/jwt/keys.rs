@@ -9,15 +9,17 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 use kv_tls::pem::{self, PrivateKeyDer, PublicKey};
 
-/// The secret of an HS method. As in etcd, every byte of the file belongs to it, also a newline:
-/// other programs verify tokens with the same file.
-pub(super) fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
+/// The secret of an HS method, as the keys that sign and verify. As in etcd, every byte of the file
+/// belongs to it, also a newline: other programs verify tokens with the same file.
+pub(super) fn read_secret(path: &Path) -> io::Result<(EncodingKey, DecodingKey)> {
     let secret = kv_input::read(path, pem::FILE_BYTES_MAX)?;
     if secret.is_empty() {
-        Err(io::Error::other("it is empty, so anyone could sign tokens"))
-    } else {
-        Ok(secret)
+        return Err(io::Error::other("it is empty, so anyone could sign tokens"));
     }
+
+    let signing_key = EncodingKey::from_secret(&secret).map_err(io::Error::other)?;
+    let verifying_key = DecodingKey::from_secret(&secret).map_err(io::Error::other)?;
+    Ok((signing_key, verifying_key))
 }
 
 /// The key that signs tokens.
