@@ -549,7 +549,7 @@ SECTIONS = [
     ),
     Section(
         "macos",
-        "`cargo check` for macOS, with the oldest supported Rust",
+        "`cargo check` for macOS",
         budget_minutes=1,
         unit="checks",
         steps=_macos_steps,
