@@ -5,9 +5,7 @@ use quorate_browser::{Browser, ENTER, TAB};
 use quorate_harness::{Execute, Launcher, client_command, eventually, put, quorate};
 use serde_json::json;
 
-use super::{
-    ARROW_UP, ConsoleFixture, FOCUSED_LABEL_SCRIPT, click, save_screenshot, write_keys_in_folders,
-};
+use super::{ARROW_UP, ConsoleFixture, FOCUSED_LABEL_SCRIPT, click, write_keys_in_folders};
 
 const END_KEY: &str = "\u{e010}";
 
@@ -157,7 +155,6 @@ async fn suggested_restores_skip_revisions() {
         browser.wait_for_element(&path).await;
     }
     check_scheduled_backups(browser).await;
-    save_screenshot(browser, "backups").await;
 
     let printed = browser.run(PRINTED_RESTORE_SCRIPT).await;
     console.stop().await;
