@@ -4,6 +4,10 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use icu_properties::{
+    CodePointMapData,
+    props::{GeneralCategory, GeneralCategoryGroup},
+};
 use kv_process::internals::escape_controls;
 use kv_proto::cluster::Cluster;
 use serde_json::Value;
@@ -130,12 +134,11 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
-/// Whether a character is printable. std has no public test for that, so this checks whether
-/// `escape_debug` leaves it unchanged.
+/// Whether a character is printable, as Go defines it: a letter, mark, number, punctuation or
+/// symbol, or the ASCII space.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` also escapes the apostrophe, and a combining character at the start of a
-    // string. The leading `a` prevents the latter.
-    c == '\'' || format!("a{c}").escape_debug().count() == 2
+    let unprintable = GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    c == ' ' || !unprintable.contains(CodePointMapData::<GeneralCategory>::new().get(c))
 }
 
 /// An ID as etcdctl's tables print it.
