@@ -297,7 +297,7 @@ mod tests {
             (r#"{"key":5}"#, "base64"),
             (r#"{"limit":"x"}"#, "invalid digit"),
             (r#"{"limit":1.5}"#, "integer"),
-            (r#"{"limit":9223372036854775808}"#, "out of range"),
+            (r#"{"limit":9223372036854775808}"#, "too large"),
             (r#"{"sort_order":"UP"}"#, "UP"),
             (r#"{"serializable":"true"}"#, "boolean"),
         ] {
