@@ -372,7 +372,9 @@ pub(crate) async fn redirect_to_console(visit: Visit, uri: Uri, headers: HeaderM
         Some((scheme, rest)) => format!("{scheme}://{}:{rest}", origin::host(&uri, &headers)),
         None => address.clone(),
     };
-    Redirect::to(&address).into_response()
+    // `Redirect` would refuse an address that is not ASCII.
+    let location = [(header::LOCATION, address.into_bytes())];
+    (StatusCode::SEE_OTHER, location).into_response()
 }
 
 /// `GET /names/{name}`

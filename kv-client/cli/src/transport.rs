@@ -97,8 +97,8 @@ fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_token(text: &str) -> Result<HeaderValue, &'static str> {
-    let mut token =
-        HeaderValue::from_str(text).map_err(|_| "a token must not contain control characters")?;
+    let mut token = HeaderValue::from_bytes(text.as_bytes())
+        .map_err(|_| "a token must not contain control characters")?;
     token.set_sensitive(true);
     Ok(token)
 }

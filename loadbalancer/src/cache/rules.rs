@@ -200,7 +200,8 @@ mod tests {
             .lines()
             .map(|line| {
                 let (name, value) = line.split_once(": ").unwrap();
-                (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())
+                let value = value.as_bytes().try_into().unwrap();
+                (name.parse::<HeaderName>().unwrap(), value)
             })
             .collect()
     }

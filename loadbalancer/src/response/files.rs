@@ -187,8 +187,20 @@ fn redirect_with_trailing_slash(uri: &Uri) -> Response<ProxyBody> {
         .query()
         .map(|query| format!("?{query}"))
         .unwrap_or_default();
-    if let Ok(location) = HeaderValue::from_str(&format!("/{path}/{query}")) {
+    // As bytes, because a client may send UTF-8 without percent-encoding it.
+    if let Ok(location) = HeaderValue::from_bytes(format!("/{path}/{query}").as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirect_keeps_a_target_that_is_not_ascii() {
+        let response = redirect_with_trailing_slash(&"/café?q=é".parse().unwrap());
+        assert_eq!(response.headers()[LOCATION], "/café/?q=é");
+    }
 }

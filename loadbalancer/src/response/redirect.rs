@@ -63,7 +63,8 @@ fn https_location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderVal
     let path = uri.path_and_query().map(|path| path.as_str());
     // The target of `OPTIONS *` is not a path.
     let path = path.filter(|path| path.starts_with('/')).unwrap_or("/");
-    HeaderValue::from_str(&format!("https://{authority}{path}")).ok()
+    // As bytes, because a client may send UTF-8 without percent-encoding it.
+    HeaderValue::from_bytes(format!("https://{authority}{path}").as_bytes()).ok()
 }
 
 #[cfg(test)]
@@ -98,6 +99,7 @@ mod tests {
                 Some(443),
                 Some("https://shop.example/x"),
             ),
+            ("/é", "shop.example", None, Some("https://shop.example/é")),
             ("/", "", Some(443), None),
             ("/", "a b", Some(443), None),
             (
@@ -116,7 +118,7 @@ mod tests {
             let location = response
                 .headers()
                 .get(LOCATION)
-                .map(|value| value.to_str().unwrap());
+                .map(|value| str::from_utf8(value.as_bytes()).unwrap());
             assert_eq!(location, expected, "{uri} {host}");
         }
     }

@@ -231,7 +231,7 @@ impl CollectorSettings {
             variables.read_pairs(&variables.exporter_variable("HEADERS"), |name, value| {
                 Some((
                     HeaderName::try_from(name).ok()?,
-                    HeaderValue::try_from(value).ok()?,
+                    HeaderValue::from_bytes(value.as_bytes()).ok()?,
                 ))
             });
         let mut headers = HeaderMap::new();

@@ -102,6 +102,12 @@ fn url_credentials_become_basic_auth_and_are_redacted() {
 }
 
 #[test]
+fn header_values_may_be_utf8() {
+    let settings = read_valid_settings("*ENDPOINT=c *HEADERS=team=Z%C3%BCrich").unwrap();
+    assert_eq!(settings.collector.headers["team"], "Zürich");
+}
+
+#[test]
 fn service_name_variable_overrides_resource_attribute_and_default() {
     let service_name = |list| {
         read_valid_settings(&format!("*ENDPOINT=c {list}"))
