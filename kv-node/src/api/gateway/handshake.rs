@@ -2,7 +2,9 @@
 
 use axum::{body::Body, response::Response};
 use http::{HeaderMap, HeaderValue, Request, header};
-use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::handshake::{
+    derive_accept_key, server::create_response_with_body,
+};
 use tonic::Status;
 
 /// The subprotocol that is followed by a token. Web pages cannot set other headers of a WebSocket.
@@ -19,8 +21,15 @@ pub(super) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
 /// # Errors
 /// If the request is not a valid handshake.
 pub(super) fn accept(request: &Request<Body>) -> Result<Response, Status> {
-    let mut response = create_response_with_body(request, Body::empty)
+    let mut response = create_response_with_body(&with_valid_key(request), Body::empty)
         .map_err(|error| Status::invalid_argument(format!("quorate: {error}")))?;
+    if let Some(key) = request.headers().get(header::SEC_WEBSOCKET_KEY) {
+        let proof = HeaderValue::try_from(derive_accept_key(key.as_bytes())).expect("base64");
+        response
+            .headers_mut()
+            .insert(header::SEC_WEBSOCKET_ACCEPT, proof);
+    }
+
     // A browser closes the socket unless the server selects one of the offered subprotocols.
     if subprotocols(request.headers()).next() == Some(BEARER) {
         let subprotocol = HeaderValue::from_static(BEARER);
@@ -29,6 +38,19 @@ pub(super) fn accept(request: &Request<Body>) -> Result<Response, Status> {
             .insert(header::SEC_WEBSOCKET_PROTOCOL, subprotocol);
     }
     Ok(response)
+}
+
+/// The head of a handshake, with a key that tungstenite accepts. It requires 16 bytes in base64,
+/// which handwritten handshakes often lack.
+fn with_valid_key(request: &Request<Body>) -> Request<()> {
+    let mut head = Request::new(());
+    *head.method_mut() = request.method().clone();
+    *head.version_mut() = request.version();
+    *head.headers_mut() = request.headers().clone();
+    if let Some(key) = head.headers_mut().get_mut(header::SEC_WEBSOCKET_KEY) {
+        *key = HeaderValue::from_static("AAAAAAAAAAAAAAAAAAAAAA==");
+    }
+    head
 }
 
 /// The token from the cookie `token`, or else from the subprotocol after `Bearer`. As in etcd, the
@@ -59,4 +81,25 @@ fn split_header_values(
     texts
         .flat_map(move |text| text.split(separator))
         .map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_key_is_accepted_and_answered() {
+        for (key, proof) in [
+            ("dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="),
+            ("test", "tNpbgC8ZQDOcSkHAWopKzQjJ1hI="),
+        ] {
+            let request = Request::get("/v3/watch")
+                .header(header::CONNECTION, "upgrade")
+                .header(header::UPGRADE, "websocket")
+                .header(header::SEC_WEBSOCKET_VERSION, "13")
+                .header(header::SEC_WEBSOCKET_KEY, key);
+            let response = accept(&request.body(Body::empty()).unwrap()).unwrap();
+            assert_eq!(response.headers()[header::SEC_WEBSOCKET_ACCEPT], proof);
+        }
+    }
 }
