@@ -1,15 +1,18 @@
 //! Static files, served by the balancer itself.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::path::{self, PathBuf};
 use std::str::FromStr;
 
-use http::header::{CACHE_CONTROL, IF_MODIFIED_SINCE, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
+use http::header::{
+    CACHE_CONTROL, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
+};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use tower_http::services::ServeDir;
 use tower_http::services::fs::ServeFileSystemResponseBody;
 
@@ -121,15 +124,18 @@ impl Files {
                 .try_call(request)
                 .await
                 .map_err(|error| {
-                    tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
+                    // Any visitor can ask for a folder that has no `index.html`.
+                    if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+                        tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
+                    }
                     ProxyError::NoFile
                 })?;
 
             // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole
             // file if it has changed.
             let if_range = headers.remove(IF_RANGE);
-            let is_unchanged =
-                if_range.is_none_or(|date| response.headers().get(LAST_MODIFIED) == Some(&date));
+            let validators = [ETAG, LAST_MODIFIED].map(|name| response.headers().get(name));
+            let is_unchanged = if_range.is_none_or(|value| validators.contains(&Some(&value)));
             // The repeated request has neither `If-Range` nor `Range`, so the loop ends with it.
             if is_unchanged || headers.remove(RANGE).is_none() {
                 return Ok(response);
@@ -161,16 +167,20 @@ impl Files {
     /// The request's path without the prefix.
     fn relative_uri(&self, uri: &Uri) -> Option<Uri> {
         let rest = self.path.strip_route_prefix(uri.path())?;
+        // `ServeDir` panics if it must redirect to a path that is not ASCII.
+        let rest = utf8_percent_encode(rest, CONTROLS).to_string();
         let path: PathAndQuery = rest.parse().ok()?;
         Some(Uri::from(path))
     }
 }
 
 /// Whether the client has this version of the file. The times must be equal, because a rollback
-/// puts an older file in place of the client's copy.
+/// puts an older file in place of the client's copy. `If-None-Match` takes precedence (RFC 9110,
+/// 13.1.3), and `ServeDir` has evaluated it.
 fn is_cached_by_client<B>(request: &Parts, response: &Response<B>) -> bool {
     let cached = request.headers.get(IF_MODIFIED_SINCE);
     response.status().is_success()
+        && !request.headers.contains_key(IF_NONE_MATCH)
         && cached.is_some_and(|cached| response.headers().get(LAST_MODIFIED) == Some(cached))
 }
 
@@ -192,15 +202,4 @@ fn redirect_with_trailing_slash(uri: &Uri) -> Response<ProxyBody> {
         response.headers_mut().insert(LOCATION, location);
     }
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn redirect_keeps_a_target_that_is_not_ascii() {
-        let response = redirect_with_trailing_slash(&"/café?q=é".parse().unwrap());
-        assert_eq!(response.headers()[LOCATION], "/café/?q=é");
-    }
 }

@@ -18,6 +18,7 @@ async fn files_are_served_below_their_path() {
     fs::create_dir(public.join("more")).unwrap();
     fs::write(public.join("a b.txt"), "text").unwrap();
     fs::write(public.join(".hidden"), "hidden").unwrap();
+    fs::create_dir(public.join("café")).unwrap();
     fs::create_dir(public.join(".well-known")).unwrap();
     fs::write(public.join(".well-known/known"), "known").unwrap();
 
@@ -35,6 +36,7 @@ async fn files_are_served_below_their_path() {
         ("/assets/", 200, "<h1>Hello</h1>"),
         ("/assets/a%20b.txt", 200, "text"),
         ("/assets/none", 404, "there is no such file"),
+        ("/assets/café/", 404, "there is no such file"),
         ("/assets/../secret", 200, "app:"),
         ("/assets/%2e%2e/secret", 200, "app:"),
         ("/assets/..%2fsecret", 400, "the path is ambiguous"),
@@ -49,7 +51,11 @@ async fn files_are_served_below_their_path() {
         assert!(body.contains(text), "{path}: {body}");
     }
 
-    for (path, location) in [("/assets", "/assets/"), ("/assets/more", "/assets/more/")] {
+    for (path, location) in [
+        ("/assets", "/assets/"),
+        ("/assets/more", "/assets/more/"),
+        ("/assets/café?q=é", "/assets/café/?q=é"),
+    ] {
         let (response, _) = fixture.send_http1(Kind::Web, get_request(path)).await;
         assert_eq!(response.headers()["location"], location);
     }
@@ -59,15 +65,18 @@ async fn files_are_served_below_their_path() {
         .await;
     assert_eq!(file_response.headers()["content-type"], "text/plain");
 
-    let mut conditional_request = get_request("/assets/a%20b.txt");
-    let modified = file_response.headers()["last-modified"].clone();
-    conditional_request
-        .headers_mut()
-        .insert("if-modified-since", modified);
-    assert_eq!(
-        fixture.http1_status(Kind::Web, conditional_request).await,
-        304
-    );
+    // A file that is replaced within a second keeps its date, but not its tag.
+    let modified = file_response.headers()["last-modified"].to_str().unwrap();
+    let etag = file_response.headers()["etag"].to_str().unwrap();
+    for (if_none_match, status) in [(None, 304), (Some(etag), 304), (Some("\"old\""), 200)] {
+        let mut request = get_request("/assets/a%20b.txt");
+        let headers = request.headers_mut();
+        headers.insert("if-modified-since", modified.parse().unwrap());
+        if let Some(tag) = if_none_match {
+            headers.insert("if-none-match", tag.parse().unwrap());
+        }
+        assert_eq!(fixture.http1_status(Kind::Web, request).await, status);
+    }
 
     // After a rollback, the client's copy is newer than the file.
     let mut after_rollback = get_request("/assets/a%20b.txt");
@@ -79,9 +88,13 @@ async fn files_are_served_below_their_path() {
 
     // A range request resumes a download only if the file is unchanged. Otherwise it gets the whole
     // file.
-    let modified = file_response.headers()["last-modified"].to_str().unwrap();
     let outdated = "Thu, 01 Jan 1970 00:00:00 GMT";
-    for (if_range, expected) in [(modified, (206, "xt")), (outdated, (200, "text"))] {
+    for (if_range, expected) in [
+        (modified, (206, "xt")),
+        (etag, (206, "xt")),
+        ("\"old\"", (200, "text")),
+        (outdated, (200, "text")),
+    ] {
         let mut range_request = get_request("/assets/a%20b.txt");
         range_request
             .headers_mut()
