@@ -25,6 +25,8 @@ pub(super) fn render(item: &PublicItem, library: &str, owner: &str) -> String {
             SignaturePart::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
                 text += &format!("'l{}", find_or_insert(&mut lifetimes, name));
             }
+            // `Infallible` is an alias of `!`, which rustdoc resolves. The releases list the alias.
+            SignaturePart::Other(Token::Primitive(name)) if name == "never" => text += "Infallible",
             SignaturePart::Other(token) => text += token.text(),
         }
     }
