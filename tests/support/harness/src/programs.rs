@@ -19,7 +19,6 @@ pub fn build_sibling(program: &Path, name: &str) -> PathBuf {
 /// Finds the `quorate` binary at run time, because cargo compiles its path only into the
 /// integration tests of its own package. For the tests of other packages, it is built first.
 pub(crate) fn locate_quorate() -> PathBuf {
-    // Older versions of cargo do not set this variable at run time.
     if let Some(path) = env::var_os("CARGO_BIN_EXE_quorate") {
         return PathBuf::from(path);
     }
@@ -40,8 +39,9 @@ pub(crate) fn target_tmp_dir() -> PathBuf {
 
 fn profile_dir() -> PathBuf {
     let test = env::current_exe().unwrap();
-    let dir = test.ancestors().nth(2);
-    dir.expect("a test is in PROFILE/deps").to_owned()
+    let build_dir = test.ancestors().find(|dir| dir.ends_with("build"));
+    let dir = build_dir.and_then(Path::parent);
+    dir.expect("a test is below PROFILE/build").to_owned()
 }
 
 fn build(name: &str, profile_dir: &Path) {
