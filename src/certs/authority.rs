@@ -83,7 +83,7 @@ impl CertificateAuthority {
     }
 
     fn create(dir: &Path, name: &str) -> anyhow::Result<()> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = certificate_params(
             Some(&format!("Quorate {name}")),
             SystemTime::now() + DAY * CA_DAYS,
@@ -106,7 +106,7 @@ impl CertificateAuthority {
         user: Option<&str>,
         hosts: &[String],
     ) -> anyhow::Result<BigUint> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = certificate_params(
             user,
             self.expires_at

@@ -117,7 +117,7 @@ fn a_new_ca_renews_all_certificates() {
 #[test]
 fn a_ca_that_shortens_certificates_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.not_after = (SystemTime::now() + Duration::from_secs(10 * 24 * 3600)).into();

@@ -193,7 +193,7 @@ fn write_certificate_on_its_last_day(dir: &Path) {
     params.not_before = (SystemTime::now() - 29 * day).into();
     params.not_after = (SystemTime::now() + day).into();
 
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&key, &ca).unwrap();
     std::fs::write(dir.join("day.pem"), certificate.pem()).unwrap();
     std::fs::write(dir.join("day-key.pem"), key.serialize_pem()).unwrap();

@@ -437,7 +437,7 @@ fn write_expiring_certificate(dir: &Path) {
     params.not_before = (SystemTime::now() - 355 * day).into();
     params.not_after = (SystemTime::now() + 10 * day).into();
 
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     std::fs::write(dir.join("old.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(dir.join("old-key.pem"), key.serialize_pem()).unwrap();
 }

@@ -62,7 +62,7 @@ impl Authority {
 
     #[expect(clippy::unwrap_used)]
     fn generate(dir: &Path, name: &str, is_ca: IsCa) -> Authority {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = is_ca;
@@ -91,7 +91,7 @@ impl Authority {
     /// If a file cannot be written.
     #[expect(clippy::unwrap_used)]
     pub fn issue(&self, name: &str, spec: Wanted<'_>) -> Pair {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = spec.params().signed_by(&key, &self.issuer).unwrap();
         write_pair(&self.dir, name, &certificate, &key)
     }
@@ -136,7 +136,7 @@ impl Authority {
 /// If a file cannot be written.
 #[expect(clippy::unwrap_used)]
 pub fn self_signed(dir: &Path, name: &str, spec: Wanted<'_>) -> Pair {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = spec.params();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     write_pair(dir, name, &params.self_signed(&key).unwrap(), &key)

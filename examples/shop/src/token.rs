@@ -78,7 +78,7 @@ impl Issuer {
                 });
             }
 
-            let pair = rcgen::KeyPair::generate()?;
+            let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let private = pair.serialize_pem();
             let public = pair.public_key_pem();
             let changes = vec![

@@ -158,7 +158,8 @@ impl OwnCertificate {
 
     fn create(&self, now_s: i64) -> io::Result<()> {
         let ServerFiles { cert, key, .. } = &self.files;
-        let key_pair = KeyPair::generate().map_err(io::Error::other)?;
+        let key_pair =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
 
         // Only this user gets access to the directory and the files.
         private::create_dir(cert.parent().unwrap_or(cert))?;
@@ -333,7 +334,9 @@ mod tests {
             .distinguished_name
             .push(DnType::OrganizationName, "shop");
         params.not_after = rcgen::date_time_ymd(2000, 1, 1);
-        let foreign = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let foreign = params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         fs::write(&peer.files.cert, foreign.pem()).unwrap();
 
         peer.renew_if_due(unix_now_s());

@@ -51,7 +51,7 @@ impl CertSubject {
                 .into(),
         );
 
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut subject = CertSubject {
             params,
             key,
