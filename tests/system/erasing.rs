@@ -111,6 +111,7 @@ async fn deleted_secrets_are_in_no_file_after_the_logs_are_erased() {
     let message = "quorate: the leader cannot erase its log while a member is down or behind";
     refused.assert_failure(1, message);
     refused.assert_failure(1, "start or remove the member");
+    refused.assert_failure(1, "Other members keep the deleted values");
 
     // Only the flag makes `defrag` touch the log.
     run("defrag").await.assert_success();

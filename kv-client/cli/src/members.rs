@@ -441,8 +441,16 @@ impl Session {
 
     pub(super) async fn defrag(&self, args: EndpointArgs, erase_log: bool) -> CommandResult {
         let suffix = if erase_log { " and erased its log" } else { "" };
+        let cluster = args.cluster || self.has_balancer_endpoint().await;
+        // A balancer can go unrecognized, so this does not depend on the number of endpoints.
+        if erase_log && !cluster {
+            errln!(
+                "Only one member per endpoint erases its log. Other members keep the deleted values, unless you add --cluster."
+            );
+        }
+
         let mut last_error = None;
-        for endpoint in self.defrag_endpoints(args).await? {
+        for endpoint in self.select_endpoints(EndpointArgs { cluster }).await? {
             let result = if erase_log {
                 kv_client::internals::defragment_and_erase_log(&self.client, &endpoint).await
             } else {
@@ -476,20 +484,15 @@ impl Session {
         }
     }
 
-    /// The endpoints of the members to defragment.
-    async fn defrag_endpoints(&self, args: EndpointArgs) -> Result<Vec<String>, Failure> {
-        let endpoints = self.select_endpoints(args).await?;
-        if args.cluster {
-            return Ok(endpoints);
-        }
-
-        for endpoint in &endpoints {
+    /// Whether one of the endpoints is a load balancer. If so, this tells the user.
+    async fn has_balancer_endpoint(&self) -> bool {
+        for endpoint in &self.endpoints {
             if self.is_balancer(endpoint).await {
                 errln!("{endpoint} is a load balancer: defragmenting every member of its cluster");
-                return self.select_endpoints(EndpointArgs { cluster: true }).await;
+                return true;
             }
         }
-        Ok(endpoints)
+        false
     }
 
     /// Whether more than one member responds at an endpoint.
