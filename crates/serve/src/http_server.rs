@@ -5,13 +5,14 @@ use std::{
     convert::Infallible,
     pin::{Pin, pin},
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header::CONNECTION};
 use hyper::{
-    body::Incoming,
+    body::{Body, Incoming},
     server::conn::{http1, http2},
     service::service_fn,
 };
@@ -26,7 +27,7 @@ use crate::{
     authority::{AuthorityRewriter, PAYLOAD_BYTES_MAX},
     clients::{Clients, Connection, RequestGuard, STREAMS_MAX},
     last_packet::is_followed_by_shutdown,
-    linger::{LentStream, discard_input, lend_until_dropped, linger},
+    linger::{LentStream, discard_input, lend_until_dropped, linger, linger_during_upload},
     response::{BoxBody, BoxError, ResponseBody, too_many_requests},
     response_abort::StreamExecutor,
     sniff::{SniffedStream, sniff},
@@ -106,7 +107,7 @@ impl HttpServer<'_> {
         let upgrade = PendingUpgrade::default();
         let service_upgrade = upgrade.clone();
         let service_connection = Arc::clone(&connection);
-        let service = service_fn(move |request| {
+        let service = service_fn(move |request: Request<Incoming>| {
             if is_followed_by_shutdown(&request) {
                 service_connection.mark_final_request();
             }
@@ -116,7 +117,9 @@ impl HttpServer<'_> {
                 announce_close_if_last(&mut response, &guard);
                 upgrade.intercept_response(response, guard)
             };
-            handle_request(&service_connection, &service, request, finish)
+            let has_body = !request.body().is_end_stream();
+            let response = handle_request(&service_connection, &service, request, finish);
+            let_hyper_notice_unread_body(response, has_body)
         });
 
         let mut http = self
@@ -128,12 +131,15 @@ impl HttpServer<'_> {
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         // `stream_receiver` gets the stream back once the upgrade handler has dropped it.
         let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
-        // `linger` discards input until the client closes its side, because the client may still be
+        // Input is discarded until the client closes its side, because the client may still be
         // sending a request that has been rejected. While the port is stopping, idle clients must
         // not delay it, so only upgraded connections linger.
         let was_upgraded = upgrade.run_handler(Box::new(stream)).await;
-        if was_upgraded || !self.stop.is_cancelled() {
+        if was_upgraded {
             linger(stream_receiver).await;
+        } else {
+            let lingering = linger_during_upload(stream_receiver);
+            self.stop.run_until_cancelled(lingering).await;
         }
         Ok(())
     }
@@ -282,6 +288,25 @@ fn announce_close_if_last(response: &mut Response<BoxBody>, guard: &RequestGuard
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(CONNECTION, close);
     }
+}
+
+/// Delays the response to an HTTP/1.1 request with a body by one poll. If the service has dropped
+/// the body unread, hyper closes the connection, but announces that only if it has noticed before
+/// it gets the response. Otherwise the client would send its next request on the closed connection.
+async fn let_hyper_notice_unread_body<F: Future>(response: F, has_body: bool) -> F::Output {
+    let response = response.await;
+
+    // tokio's `yield_now` would also wait for the I/O driver, which costs a system call.
+    let mut must_yield = has_body;
+    std::future::poll_fn(|context| {
+        if !std::mem::take(&mut must_yield) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+    response
 }
 
 /// Calls the service, unless the client has too many requests in progress. `finish` prepares the

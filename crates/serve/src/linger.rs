@@ -16,10 +16,15 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     sync::oneshot,
+    time::{Instant, timeout_at},
 };
 
 /// How long a client may take to close its connection.
 const LINGER_MAX: Duration = Duration::from_secs(1);
+/// How long an HTTP/1.1 client may pause in a request that has already been answered, and how long
+/// it may take in all. These are the defaults of nginx.
+const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);
+const UPLOAD_LINGER_MAX: Duration = Duration::from_secs(30);
 const DISCARD_BUFFER_BYTES: usize = 8 << 10;
 
 /// A stream that is returned to its owner when this value is dropped.
@@ -47,17 +52,33 @@ pub(crate) async fn linger<T: AsyncRead + Unpin>(stream_receiver: oneshot::Recei
 }
 
 /// Reads and discards input until the client closes the connection, or [`LINGER_MAX`] has passed.
-pub(crate) async fn discard_input(mut stream: impl AsyncRead + Unpin) {
+pub(crate) async fn discard_input(stream: impl AsyncRead + Unpin) {
+    discard_within(stream, LINGER_MAX, LINGER_MAX).await;
+}
+
+/// Like [`linger`], but waits longer for a client that keeps sending. Many HTTP/1.1 clients read
+/// the response only after they have sent their whole request.
+pub(crate) async fn linger_during_upload<T: AsyncRead + Unpin>(
+    stream_receiver: oneshot::Receiver<T>,
+) {
+    if let Ok(Ok(stream)) = tokio::time::timeout(LINGER_MAX, stream_receiver).await {
+        discard_within(stream, UPLOAD_PAUSE_MAX, UPLOAD_LINGER_MAX).await;
+    }
+}
+
+async fn discard_within(mut stream: impl AsyncRead + Unpin, pause_max: Duration, total: Duration) {
     // Most clients send nothing, so the buffer is left uninitialized.
     let mut discarded = Vec::with_capacity(DISCARD_BUFFER_BYTES);
-    let until_closed = async {
-        while let Ok(1..) = stream.read_buf(&mut discarded).await {
-            discarded.clear();
-        }
-    };
+    let mut now = Instant::now();
+    let end = now + total;
 
-    // After the timeout, nothing more can be done for the client.
-    let _ = tokio::time::timeout(LINGER_MAX, until_closed).await;
+    // After a timeout, nothing more can be done for the client.
+    while now < end {
+        let read = timeout_at(end.min(now + pause_max), stream.read_buf(&mut discarded));
+        let Ok(Ok(1..)) = read.await else { return };
+        discarded.clear();
+        now = Instant::now();
+    }
 }
 
 impl<T> Drop for LentStream<T> {
@@ -153,5 +174,33 @@ mod tests {
         let (lent, stream_receiver) = lend_until_dropped(server);
         drop(lent);
         linger(stream_receiver).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_may_continue_until_it_pauses_or_takes_too_long() {
+        let pause = UPLOAD_PAUSE_MAX - Duration::from_secs(1);
+        for (pauses, expected) in [
+            (0, UPLOAD_PAUSE_MAX),
+            (2, 2 * pause + UPLOAD_PAUSE_MAX),
+            (100, UPLOAD_LINGER_MAX),
+        ] {
+            let (server, mut client) = duplex(4);
+            let (lent, stream_receiver) = lend_until_dropped(server);
+            drop(lent);
+            let upload = async {
+                for _ in 0..pauses {
+                    tokio::time::sleep(pause).await;
+                    client.write_all(b"more").await.unwrap();
+                }
+                std::future::pending().await
+            };
+
+            let started = Instant::now();
+            tokio::select! {
+                () = linger_during_upload(stream_receiver) => {}
+                () = upload => {}
+            }
+            assert_eq!(started.elapsed(), expected, "{pauses} pauses");
+        }
     }
 }

@@ -472,6 +472,33 @@ async fn a_client_can_finish_sending_a_request_that_was_answered_early() {
 }
 
 #[tokio::test]
+async fn a_response_announces_the_close_that_an_unread_body_causes() {
+    let address = start_server(&Clients::new(100, 100)).await;
+    for (path, length, is_closed) in [
+        ("/metadata", 1_000_000, true),
+        // A body that has arrived is skipped, and the connection stays open.
+        ("/metadata", 4, false),
+        ("/echo", 4, false),
+    ] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request =
+            format!("PUT {path} HTTP/1.1\r\nx-long: a\r\ncontent-length: {length}\r\n\r\npart");
+        let response = exchange_raw(&mut stream, request.as_bytes()).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        assert_eq!(
+            response.contains("connection: close"),
+            is_closed,
+            "{response}"
+        );
+
+        if !is_closed {
+            let next = exchange_raw(&mut stream, b"GET /echo HTTP/1.1\r\n\r\n").await;
+            assert!(next.starts_with("HTTP/1.1 200"), "{next}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_last_response_of_a_connection_arrives_whole() {
     let address = start_server(&Clients::new(100, 100)).await;
     for (head, body) in [
