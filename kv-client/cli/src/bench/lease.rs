@@ -16,7 +16,7 @@ use super::args::LeaseBenchArgs;
 use super::load::{Latencies, LoadResults, RequestError, with_timeout};
 use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{connect, exit_status, on_interrupt};
+use super::run::{connect, exit_status, log_in, on_interrupt};
 use crate::{Exit, Failure, Global, WriteOut, exit::rejection_code, print};
 use kv_client::Client;
 use kv_client::internals::Auth;
@@ -69,7 +69,7 @@ pub(super) async fn run(global: &Global, args: &LeaseBenchArgs) -> Result<Exit, 
     let connections = connect(global, args.conns).await?;
     let shared = Arc::new(SharedState {
         client: global.connect(global.config())?,
-        auth: Auth::new(global.config().credentials),
+        auth: log_in(global, &connections).await,
         request_timeout: global.command_timeout,
         ttl_s: args.ttl,
         started_ops: AtomicU64::new(0),

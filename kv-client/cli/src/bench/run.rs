@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_process::errln;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::args::{BenchArgs, BenchCommand};
 use super::load::{
@@ -80,6 +80,7 @@ impl<'a> KvLoad<'a> {
     fn build_plan(
         &self,
         global: &Global,
+        auth: Auth,
         pacer: Pacer,
         order: KeyOrder,
     ) -> Result<Arc<LoadPlan>, Failure> {
@@ -92,7 +93,7 @@ impl<'a> KvLoad<'a> {
             pacer,
             order,
             write_mode: self.write_mode,
-            auth: Auth::new(global.config().credentials),
+            auth,
         }))
     }
 
@@ -102,6 +103,7 @@ impl<'a> KvLoad<'a> {
         let puts = KvLoad::write_only("fill", self.args, WriteMode::Put);
         let plan = puts.build_plan(
             global,
+            log_in(global, connections).await,
             Pacer::start_unthrottled(count),
             KeyOrder::Sequential { first_number: 0 },
         )?;
@@ -143,10 +145,12 @@ impl<'a> KvLoad<'a> {
         } else {
             KeyOrder::Random
         };
+        let auth = log_in(global, &connections).await;
         let progress = Progress::start(self.name, args.duration.is_none().then_some(args.total));
         // Creating the plan starts the clock.
         let plan = self.build_plan(
             global,
+            auth,
             Pacer::start(args.total, args.duration, args.rate),
             order,
         )?;
@@ -242,6 +246,7 @@ pub(crate) async fn run_workload(
     let keys = KeyGenerator::new(&workload.prefix, WORKLOAD_KEY_BYTES, WORKLOAD_KEYS)
         .ok_or_else(|| Failure::usage("the prefix is too long", "choose a shorter --prefix"))?;
     let connections = connect(global, workload.clients.min(WORKLOAD_CONNECTIONS)).await?;
+    let auth = log_in(global, &connections).await;
 
     let total = workload.rate * workload.duration.as_secs().max(1);
     let plan = Arc::new(LoadPlan {
@@ -253,7 +258,7 @@ pub(crate) async fn run_workload(
         pacer: Pacer::start(total, Some(workload.duration), Some(workload.rate)),
         order: KeyOrder::Random,
         write_mode: WriteMode::Put,
-        auth: Auth::new(global.config().credentials),
+        auth,
     });
 
     let handler_plan = plan.clone();
@@ -310,6 +315,20 @@ pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Conne
         ));
     }
     Ok(connections)
+}
+
+/// Fetches the token before the clock starts. Otherwise each connection would log in with its first
+/// request, and a short load would mostly measure the hashing of the password.
+pub(super) async fn log_in(global: &Global, connections: &[Arc<Connection>]) -> Auth {
+    let auth = Auth::new(global.config().credentials);
+    let deadline = Instant::now() + global.command_timeout;
+    if let Some(connection) = connections.first()
+        && let Ok(Ok(channel)) = timeout_at(deadline, connection.channel()).await
+    {
+        // After a failure, the requests try to log in, and the report counts their errors.
+        let _ = auth.attach_token(channel, deadline).await;
+    }
+    auth
 }
 
 async fn run_clients(

@@ -64,6 +64,11 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
     )
     .await?;
 
+    // A client that has no watch would otherwise connect and log in during the measurement.
+    for client in &clients {
+        client.keys().get(format!("{}idle", args.prefix)).await?;
+    }
+
     let load = Arc::new(WatchBench {
         keys,
         key_count: args.key_count,

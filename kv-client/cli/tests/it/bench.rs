@@ -1,7 +1,9 @@
-//! `bench update`, `bench lock` and `bench lease` against a real etcd.
+//! `bench` against a real etcd.
 
 use quorate_oracle::Etcd;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::commands::{client_command, run_ok};
 
@@ -18,6 +20,37 @@ fn ops_and_errors(report: &Value) -> Value {
 async fn count_leases(etcd: &Etcd) -> usize {
     let listed = run_json(etcd, "lease list").await;
     listed["leases"].as_array().map_or(0, Vec::len)
+}
+
+/// How often a client has logged in, according to etcd's metrics.
+async fn count_logins(etcd: &Etcd) -> u64 {
+    let mut stream = TcpStream::connect(&etcd.address).await.unwrap();
+    let request = b"GET /metrics HTTP/1.0\r\n\r\n";
+    stream.write_all(request).await.unwrap();
+    let mut metrics = String::new();
+    stream.read_to_string(&mut metrics).await.unwrap();
+
+    let series = r#"grpc_server_started_total{grpc_method="Authenticate""#;
+    let line = metrics.lines().find(|line| line.starts_with(series));
+    line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// A login for each connection would fall into the measured time.
+#[tokio::test]
+async fn all_connections_of_a_load_share_one_login() {
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
+    run_ok(&etcd, &["user", "add", "root:secret"]).await;
+    run_ok(&etcd, &["user", "grant-role", "root", "root"]).await;
+    run_ok(&etcd, &["auth", "enable"]).await;
+    let logins_before = count_logins(&etcd).await;
+
+    let load = "--user root:secret bench put --clients 8 --conns 8 --total 30";
+    let report = run_json(&etcd, load).await;
+
+    assert_eq!(ops_and_errors(&report), json!([30, {}]));
+    assert_eq!(count_logins(&etcd).await, logins_before + 1);
 }
 
 #[tokio::test]

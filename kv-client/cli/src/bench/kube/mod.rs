@@ -23,7 +23,7 @@ use self::{
 use super::load::{Latencies, LoadResults, Pacer};
 use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, ReportRow, summarize_latencies};
-use super::run::{connect, exit_status, warn_if_unoptimized};
+use super::run::{connect, exit_status, log_in, warn_if_unoptimized};
 use crate::{Exit, Failure, Global, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
@@ -76,11 +76,12 @@ impl<'a> KubeBench<'a> {
         let global = self.global;
         let args = self.args;
         let connections = connect(global, args.conns).await?;
+        let auth = log_in(global, &connections).await;
         let watchers = Watchers::start(global, args).await?;
 
         let count = args.pods - args.existing;
         let started = Instant::now();
-        let writer = self.new_writer(Pacer::start_unthrottled(count));
+        let writer = self.new_writer(auth, Pacer::start_unthrottled(count));
         let clients = connections.iter().cycle().take(args.clients as usize);
         let clients =
             clients.map(|connection| writer.clone().create(connection.clone(), args.existing));
@@ -124,6 +125,7 @@ impl<'a> KubeBench<'a> {
             return Ok(());
         };
         let connections = connect(global, args.conns).await?;
+        let auth = log_in(global, &connections).await;
         let watchers = Watchers::start(global, args).await?;
 
         let (total, duration) = match (args.duration, args.rate) {
@@ -135,7 +137,7 @@ impl<'a> KubeBench<'a> {
             _ => (args.total, args.duration),
         };
         let started = Instant::now();
-        let writer = self.new_writer(Pacer::start(total, duration, args.rate));
+        let writer = self.new_writer(auth, Pacer::start(total, duration, args.rate));
 
         let client_count = working_set.len().min(args.clients as usize);
         let clients = connections
@@ -284,10 +286,10 @@ impl<'a> KubeBench<'a> {
         PodReader::new(self.client, self.args)
     }
 
-    fn new_writer(&self, pacer: Pacer) -> Arc<PodWriter> {
+    fn new_writer(&self, auth: Auth, pacer: Pacer) -> Arc<PodWriter> {
         Arc::new(PodWriter {
             pods: self.pods.clone(),
-            auth: Auth::new(self.global.config().credentials),
+            auth,
             request_timeout: self.global.command_timeout,
             pacer,
             completed: AtomicU64::new(0),
