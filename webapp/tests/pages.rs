@@ -610,6 +610,9 @@ async fn cross_origin_registrations_are_rejected() {
             .await
             .unwrap();
         assert_eq!(api.status() == 403, status == 403, "{value}");
+        // A proxy that drops the port causes the same error, so the message must name that cause.
+        let body = api.text().await.unwrap();
+        assert_eq!(body.contains("Host header"), status == 403, "{body}");
         assert_eq!(
             store.entries_with_prefix("").is_empty(),
             status == 403,

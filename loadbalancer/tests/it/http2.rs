@@ -103,6 +103,35 @@ async fn cancelled_stream_does_not_eject_the_backend() {
     assert_eq!((unknown_outcomes, pool.backends[0].ejections), (10, 0));
 }
 
+/// Some servers end the data of every response with an empty frame. As a defence against floods, h2
+/// closes a connection after 100 empty frames, and must not count these.
+#[tokio::test]
+async fn empty_frames_after_data_do_not_close_the_connection() {
+    let node = start_node(Arc::default(), |stream| async {
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let end_of_stream = false;
+            let response = respond.send_response(Response::new(()), end_of_stream);
+            let mut body = response.unwrap();
+            body.send_data(grpc_message(b"done"), end_of_stream)
+                .unwrap();
+            body.send_data(Bytes::new(), end_of_stream).unwrap();
+
+            let mut trailers = http::HeaderMap::new();
+            trailers.insert("grpc-status", 0.into());
+            body.send_trailers(trailers).unwrap();
+        }
+    });
+    let fixture = start_balancer(node.await, test_config()).await;
+    let client = fixture.connect_http2().await;
+
+    // A write is not repeated on a new connection, so a closed one would fail it.
+    for number in 0..300 {
+        let response = client.call("/etcdserverpb.KV/Put", "x").await;
+        assert_eq!(response.status, GRPC_OK, "call {number}");
+    }
+}
+
 /// Sends an endless response on the first stream, and then reads nothing more, not even pings.
 async fn send_without_reading(mut stream: TcpStream) {
     // HTTP/2 frames: the length (3 bytes), type, flags and stream ID (4 bytes), then the payload.
