@@ -22,7 +22,7 @@ from .usage import cpu_seconds, describe_machine
 
 CLIENTS = 512
 # Release builds have no frame pointers, so perf copies the stack with each sample.
-PERF_OPTIONS = ["--quiet", "--freq=1000", "--call-graph=dwarf,32768", "--mmap-pages=16M"]
+PERF_OPTIONS = ["--freq=1000", "--call-graph=dwarf,32768", "--mmap-pages=16M"]
 PUT, READ = "put", "read"
 
 
@@ -30,6 +30,7 @@ PUT, READ = "put", "read"
 class Stage:
     title: str
     # Matches a sample that has the name of its thread in the first line, and then its stack.
+    # A method appears there as `<path::Type>::method`.
     pattern: str
     # The loads that use the stage. It must appear in their profiles.
     loads: tuple[str, ...]
@@ -45,11 +46,11 @@ STAGES = [
         r"h2::client::|replication::ReplicationCore",
         (PUT, READ),
     ),
-    Stage("calls from the followers, together", r"HttpServer::run_http2|PeerServer", (PUT,)),
+    Stage("calls from the followers, together", r"HttpServer>::run_http2|PeerServer", (PUT,)),
     Stage("batching writes or reads", r"write::submit::\w+_batch|ReadIndexWorker", (PUT, READ)),
-    Stage("the state's lock, held exclusively", r"Store::apply_entries", (PUT,)),
-    Stage("the state's lock, shared among reads", r"LiveGeneration::plan_read", (READ,)),
-    Stage("the log's lock", r"kv_wal::wal::Wal::", (PUT,)),
+    Stage("the state's lock, held exclusively", r"Store>::apply_entries", (PUT,)),
+    Stage("the state's lock, shared among reads", r"LiveGeneration>::plan_read", (READ,)),
+    Stage("the log's lock", r"kv_wal::wal::Wal>::", (PUT,)),
 ]
 
 
@@ -95,11 +96,14 @@ def _profile(cluster: MeasuredCluster, quorate: Path, load: str, seconds: str) -
     ]
 
     pid, file = leader.process.pid, cluster.processes.folder / f"{load}.perf"
-    with subprocess.Popen(["perf", "record", *PERF_OPTIONS, f"-p{pid}", f"-o{file}"]) as perf:
+    record = ["perf", "record", *PERF_OPTIONS, f"-p{pid}", f"-o{file}"]
+    with subprocess.Popen(record) as perf:
         try:
             cpu_before = cpu_seconds(pid)
             result = run_load(command)
             cpu_used = cpu_seconds(pid) - cpu_before
+            if perf.poll() is not None:
+                raise Failure("perf has ended before the load, see its message above")
         finally:
             perf.send_signal(signal.SIGINT)
     if result["errors"] or cluster.leader() is not leader:

@@ -10,9 +10,9 @@ BY_TITLE = {stage.title: stage for stage in STAGES}
 
 class Stages(unittest.TestCase):
     def test_a_stage_gets_its_share_of_the_cpu_time(self) -> None:
-        log = "wal \n\t1f fdatasync\n\t2f kv_wal::writer::Writer::step"
+        log = "wal \n\t1f fdatasync\n\t2f <kv_wal::writer::Writer>::step"
         removal = "wal-removal \n\t3f ftruncate"
-        raft = "tokio-rt-worker \n\t4f kv_wal::wal::Wal::append\n\t5f raft_core::RaftCore::main"
+        raft = "tokio-rt-worker \n\t4f <kv_wal::wal::Wal>::append\n\t5f <raft_core::RaftCore>::run"
         profile = Profile(total_us=20, samples=[log, removal, raft, raft])
 
         self.assertEqual(profile.cpu_us(BY_TITLE["the log's thread"]), 5)
