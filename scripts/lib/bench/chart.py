@@ -6,8 +6,8 @@ from html import escape
 from .comparison import ClusterResults, Ratio
 
 # In pixels.
-WIDTH = 820
-LEFT_MARGIN, RIGHT_MARGIN, TOP_MARGIN = 300, 70, 56
+WIDTH = 860
+LEFT_MARGIN, RIGHT_MARGIN, TOP_MARGIN = 340, 70, 56
 ROW_HEIGHT = 26
 GRID_STEPS_MAX = 10
 
