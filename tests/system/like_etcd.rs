@@ -12,6 +12,7 @@ use std::os::unix::{
 };
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use kv_node::cli::like_etcd::rewrite;
@@ -20,6 +21,7 @@ use quorate_harness::{
 };
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
+use rustix::process::Signal;
 
 async fn http_status(url: &str) -> Result<u16, String> {
     let response = get(url).await.map_err(|error| error.to_string())?;
@@ -157,6 +159,42 @@ async fn systemd_unit_starts_a_node_and_receives_notifications() {
     wait_for_status(&format!("{client}/readyz"), 200).await;
     assert!(dir.path().join("data/wal").exists());
     assert!(node.terminate(DEADLINE).await.success());
+}
+
+#[tokio::test]
+async fn a_paused_node_does_not_make_up_for_missed_watchdog_pings() {
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const PINGS: u32 = 10;
+
+    let dir = tempfile::tempdir().unwrap();
+    let notify_socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
+    notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    let receive = || notify_socket.recv(&mut [0; 100]);
+    let port = reserve_ports(2);
+    let script = format!(
+        "NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC={timeout} exec {quorate} node --data-dir data \
+         --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:{}",
+        port + 1,
+        timeout = 2 * INTERVAL.as_micros(),
+        quorate = quorate_path()
+    );
+    let node = Process::shell("node", dir.path(), &script);
+    receive().expect("the node is ready");
+    receive().expect("the first ping");
+
+    node.signal(Signal::STOP);
+    tokio::time::sleep(2 * PINGS * INTERVAL).await;
+    notify_socket.set_nonblocking(true).unwrap();
+    while receive().is_ok() {}
+    notify_socket.set_nonblocking(false).unwrap();
+
+    let resumed = Instant::now();
+    node.signal(Signal::CONT);
+    for _ in 0..PINGS {
+        receive().expect("another ping");
+    }
+    // A lower bound, which a slow machine cannot violate.
+    assert!(resumed.elapsed() >= PINGS / 2 * INTERVAL);
 }
 
 /// Container runtimes forward systemd's notification socket under an abstract name.

@@ -9,6 +9,7 @@ use quorate_harness::{
     BalancerPorts, Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
     start_balancer,
 };
+use quorate_needs::Need;
 use quorate_oracle as real_etcd;
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
@@ -163,6 +164,27 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
         !log.contains("--trusted-ca-file") && !log.contains("--listen-peer-urls"),
         "{log}"
     );
+}
+
+/// Otherwise a power cut could undo some renames, and leave a certificate with the wrong key.
+#[test]
+fn certs_command_syncs_the_directory_after_its_last_rename() {
+    let need = Need {
+        what: "strace",
+        how_to_get: "install the Debian package strace",
+    };
+    if !need.is_met(Command::new("strace").arg("-V").output().is_ok()) {
+        return;
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let script =
+        "strace -f -y -e trace=/^rename,fsync -o calls quorate certs pki >/dev/null; cat calls";
+    let calls = run_script(dir.path(), script).unwrap();
+
+    let (_, after_renames) = calls.rsplit_once(" rename").expect(&calls);
+    let syncs_directory = |line: &str| line.contains("fsync(") && line.contains("/pki>");
+    assert!(after_renames.lines().any(syncs_directory), "{calls}");
 }
 
 /// Earlier releases left revocations to OpenSSL, with the same list.

@@ -106,6 +106,25 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cluster_warns_if_the_directory_of_its_archive_is_missing() {
+    let env = TestEnvironment::without_s3();
+    let mut site = env.prepare_site("n", NODE_COUNT);
+    site.archive_key_and_kill(NO_FLAGS).await;
+
+    site.cluster.wipe(0);
+    fs::rename(env.path("archive"), env.path("unmounted")).unwrap();
+    let log_before = site.cluster.nodes[0].log();
+    site.start(NO_FLAGS).await;
+    site.write_keys("new/", 1).await;
+
+    let warnings = |log: &str| log.matches("If a mount has failed").count();
+    assert_eq!(
+        warnings(&site.cluster.nodes[0].log()),
+        warnings(&log_before) + 1
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_compacted_rollback_begins_a_new_timeline() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
