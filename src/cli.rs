@@ -94,7 +94,9 @@ pub(crate) struct ServerArgs<A: clap::Args> {
         long,
         env = "QUORATE_LOG_LEVEL",
         value_name = "LEVEL",
-        default_value = "info"
+        default_value = "info",
+        // Otherwise the last heading of `args` would continue.
+        help_heading = None
     )]
     pub(crate) log_level: String,
 }

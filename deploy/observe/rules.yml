@@ -115,7 +115,7 @@ groups:
         annotations:
           runbook_url: docs/operating/runbooks.md#quoratefinding
           summary: "{{ with $labels.instance }}The balancer {{ . }} has{{ else }}The members have{{ end }} found {{ $labels.code }}{{ with $labels.culprit }} at {{ . }}{{ end }}."
-          description: "`quorate status` has the evidence and the remedy. For a balancer, see its status page and its log."
+          description: "`quorate status` has the evidence and the remedy. For a balancer, see its statistics page and its log."
 
       - alert: QuorateHeartbeatsLost
         expr: >-

@@ -258,8 +258,8 @@ leaves the prompt. Lines with passwords, and those that begin with a space, are 
 the last command that failed.";
 
 pub(crate) const PUT_HELP: &str = "\
-A VALUE that begins with '-' goes after '--':   kv-client put KEY -- -1
-The contents of a file as the value:            kv-client put KEY < FILE
+A VALUE that begins with '-' goes after '--', as in `kv-client put KEY -- -1`. \
+To store the contents of a file, use `kv-client put KEY < FILE`.
 
 Exit code 4 if the condition of --if-absent or --if-revision is false. `get KEY -w table` shows the revision of \
 the last change.";

@@ -24,7 +24,8 @@ const BRIEF_CHECK_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Health checks")]
 pub struct ProbeArgs {
-    /// Timeout of a check, unless the announcement has its own; if given, `announce` announces it
+    /// Timeout of a check, unless the announcement has its own. `quorate announce` adds an explicit
+    /// value to the announcement
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     pub(super) check_timeout: Duration,
     /// CA certificates for verifying instances with https:// addresses [default: the system's]

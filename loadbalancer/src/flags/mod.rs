@@ -39,7 +39,8 @@ pub struct AllFlags {
     pub(crate) explicit_addresses: ExplicitAddresses,
     #[command(flatten)]
     pub(crate) args: Args,
-    #[command(flatten)]
+    // Otherwise the last heading of `args` would continue.
+    #[command(flatten, next_help_heading = None)]
     pub(crate) options: Options,
     #[command(flatten)]
     pub(crate) ports: PortFlags,

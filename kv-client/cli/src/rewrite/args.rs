@@ -9,12 +9,13 @@ use crate::{archive::ReadFlags, values::bytes_parser, when_text};
 
 const UNDO_HELP: &str = "\
 Shows what would change, and asks for confirmation. The result is one new revision, which can be undone in turn. Nothing happens if one of the keys \
-has changed since, unless --keep-later or --force is given. A value whose lease has ended is not restored. `history KEY` lists the \
-revisions of a key.";
+has changed since, unless --keep-later or --force is given. A value whose lease has ended is not restored, except that a value \
+written with --ttl can be restored for the length of its TTL. `history KEY` lists the revisions of a key.";
 
 const REVERT_HELP: &str = "\
 Shows what would change, and asks for confirmation. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
-deleted, and so are keys whose lease has since ended.";
+deleted, and so are keys whose lease has since ended. A value written with --ttl can be restored for the length of its TTL after it was \
+overwritten or deleted.";
 
 const EXPORT_HELP: &str = "\
 Each key has a line of its own. Text is written as text, anything else as {\"base64\": \"…\"}. Keys with a lease are left out.";

@@ -338,7 +338,8 @@ paths:
       tags: [Keys]
       summary: Reverse one revision
       description: >-
-        Restores the previous values of its keys in one new revision. Values whose lease has ended are not restored.
+        Restores the previous values of its keys in one new revision. Values whose lease has ended are not restored,
+        except that a value written with a TTL can be restored for the length of that TTL.
       x-access: keys
       parameters:
         - name: revision
@@ -396,6 +397,7 @@ paths:
       summary: Restore keys to an earlier revision or time
       description: >-
         Writes one new revision. Keys that did not exist then are deleted, and so are keys whose former lease has ended.
+        A value written with a TTL can be restored for the length of that TTL after it was overwritten or deleted.
       x-access: keys
       parameters:
         - name: key
