@@ -21,6 +21,7 @@ from launcher.verdict import Report, Violation, run_to_verdict
 
 from .builds import Build, find_builds, parse_arguments
 from .clients import Session
+from .history import history_differences, read_history, write_edits
 from .ledger import KEY_PREFIX, Keys, Ledger, copy_differences, require_none
 from .system import healthy_releases
 
@@ -106,7 +107,13 @@ def _run(args: argparse.Namespace, report: Report) -> None:
 def _upgrade(project: Project, processes: Processes, current: Build) -> None:
     ledger = Ledger()
     _write(project, ledger, "earlier")
+    write_edits(project.store)
     earlier_keys = _check(project, processes, ledger)
+    revision, _ = project.store.read_keys(processes)
+    earlier_history = read_history(project.store, processes, revision)
+    # Revision 1 is the empty store, so it has no entry.
+    if len(earlier_history.entries_by_revision) != revision - 1:
+        raise Failure(f"the earlier release does not list all of its {revision} revisions")
     project.down()
 
     try:
@@ -116,6 +123,10 @@ def _upgrade(project: Project, processes: Processes, current: Build) -> None:
 
         _write(project, ledger, "current")
         _check(project, processes, ledger)
+
+        history = read_history(project.store, processes, revision)
+        require_none("the history has changed", history_differences(earlier_history, history))
+        log_progress(f"all {revision} revisions of the earlier release are unchanged")
     except Failure as failure:
         raise Violation(f"on the volume of the earlier release, {failure}") from None
 
