@@ -150,8 +150,8 @@ pub struct Report {
     /// The size of the keys and values that are written.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub bytes: usize,
-    /// The first of the affected keys. Those that changed after the revision to undo come first,
-    /// and each group is in key order.
+    /// Some of the affected keys. Those that changed after the revision to undo come first, and
+    /// each group is in key order. If not all keys fit, new keys are omitted first.
     pub changes: Vec<Change>,
     /// The `from` parameter with which to request the next part; `None` if no part follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]

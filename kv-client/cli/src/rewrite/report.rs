@@ -82,13 +82,27 @@ impl JobReport {
         combined
             .changes
             .sort_by_key(|change| change.later.is_none());
-        combined.changes.truncate(LISTED_KEYS_MAX);
+        truncate_list(&mut combined.changes);
     }
 
-    /// How many more keys it would list.
+    /// How many more keys it would list, if need be in place of new keys.
     pub(super) fn remaining_list_capacity(&self) -> usize {
-        LISTED_KEYS_MAX - self.report.changes.len()
+        let changes = self.report.changes.iter();
+        LISTED_KEYS_MAX - changes.filter(|change| !is_harmless(change)).count()
     }
+}
+
+/// Omits new keys first, as a node does, so that a preview shows the values that would be lost.
+fn truncate_list(changes: &mut Vec<Change>) {
+    while changes.len() > LISTED_KEYS_MAX {
+        let last_harmless = changes.iter().rposition(is_harmless);
+        changes.remove(last_harmless.unwrap_or(changes.len() - 1));
+    }
+}
+
+/// Whether it creates a key, and reverses no later deletion.
+fn is_harmless(change: &Change) -> bool {
+    change.action == "create" && change.later.is_none()
 }
 
 pub(super) fn warn_of_leased_keys(key_count: usize) {
@@ -244,6 +258,22 @@ mod tests {
 
         let expected = "2 keys would be created, 1 key would be updated and 1 key would be deleted; 1 key left out\n";
         assert_eq!(format_summary(&report.into()), expected);
+    }
+
+    #[test]
+    fn an_update_in_a_later_part_takes_the_place_of_a_new_key() {
+        let mut total = JobReport::default();
+        let created = vec![json!({"action": "create", "key": "a", "after": "1"}); LISTED_KEYS_MAX];
+        total.add(report_with(json!({"created": 100, "changes": created})));
+        assert_eq!(total.remaining_list_capacity(), LISTED_KEYS_MAX);
+
+        let updated = json!({"action": "update", "key": "z", "before": "2", "after": "1"});
+        total.add(report_with(json!({"updated": 1, "changes": [updated]})));
+
+        let listed = format_changes(&total.report);
+        let expected_end = "+ a = \"1\"\n~ z: \"2\" -> \"1\"\n… and 1 more\n";
+        assert!(listed.ends_with(expected_end), "{listed}");
+        assert_eq!(total.remaining_list_capacity(), LISTED_KEYS_MAX - 1);
     }
 
     #[test]

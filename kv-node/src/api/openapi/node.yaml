@@ -1366,7 +1366,7 @@ components:
         kept: {type: integer, format: int64, description: "The number of keys that keep a later change."}
         overwritten: {type: integer, format: int64, description: "The number of keys whose later change is overwritten."}
         bytes: {type: integer, format: int64, description: "The size of the keys and values that are written."}
-        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "Up to 100 affected keys. Keys with a later change come first."}
+        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "Up to 100 affected keys. Keys with a later change come first. If not all keys fit, new keys are omitted first."}
         next: {description: "`from` for the next part, if there is one.", anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         found_no_keys: {type: boolean, description: "Whether no key matches, then or now."}
         leaves_other_parts: {type: boolean, description: "Whether the revision to undo is one of several parts."}

@@ -79,21 +79,28 @@ impl ReportBuilder {
 
         match entry.conflict_revision {
             Some(_) if self.conflicting.len() < REPORTED_KEYS_MAX => self.conflicting.push(entry),
-            None if self.non_conflicting.len() < self.non_conflicting_max => {
-                self.non_conflicting.push(entry)
-            }
-            _ => {}
+            Some(_) => {}
+            None => self.non_conflicting.push(entry),
         }
+
+        let capacity = REPORTED_KEYS_MAX - self.conflicting.len();
+        if self.non_conflicting.len() > self.non_conflicting_max.min(capacity) {
+            self.unlist_one_key();
+        }
+    }
+
+    /// Prefers a new key, so that a preview does not hide the values that would be lost.
+    fn unlist_one_key(&mut self) {
+        let listed = &mut self.non_conflicting;
+        let last_created = listed
+            .iter()
+            .rposition(|entry| entry.action == Action::Create);
+        listed.remove(last_created.unwrap_or(listed.len() - 1));
     }
 
     pub(super) fn finish(mut self, store: &Store) -> Result<Report, StoreFault> {
         let mut diff_bytes = 0;
-        for entry in self
-            .conflicting
-            .into_iter()
-            .chain(self.non_conflicting)
-            .take(REPORTED_KEYS_MAX)
-        {
+        for entry in self.conflicting.into_iter().chain(self.non_conflicting) {
             // `put_at` reads the put that was made at a revision.
             let before = entry
                 .old_value_at
@@ -183,4 +190,49 @@ pub(in crate::api) fn excerpt(bytes: &[u8], bytes_max: usize) -> Data {
         end = error.valid_up_to();
     }
     Data(Bytes::copy_from_slice(&bytes[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::Options;
+
+    use super::*;
+
+    /// The positions of the actions that a report lists.
+    fn listed(actions: &[Action], listed_max: usize) -> Vec<u8> {
+        let mut builder = ReportBuilder::new(1, listed_max);
+        for (position, &action) in (0..=u8::MAX).zip(actions) {
+            builder.add(KeyChange {
+                action,
+                key: vec![position].into(),
+                old_value_at: None,
+                new_value: None,
+                conflict_revision: (action == Action::KeepLaterChange).then_some(1),
+            });
+        }
+
+        let store = Store::in_memory(Options::default()).unwrap();
+        let changes = builder.finish(&store).unwrap().changes;
+        changes.iter().map(|change| change.key.0[0]).collect()
+    }
+
+    #[test]
+    fn a_full_list_omits_new_keys_first() {
+        use Action::{Create, Delete, Update};
+        let actions = [Create, Create, Update, Create, Delete, Update];
+
+        assert_eq!(listed(&actions, 6), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(listed(&actions, 4), [0, 2, 4, 5]);
+        assert_eq!(listed(&actions, 2), [2, 4]);
+        assert!(listed(&actions, 0).is_empty());
+    }
+
+    #[test]
+    fn a_later_change_takes_the_place_of_a_new_key() {
+        let mut actions = vec![Action::Create; 99];
+        actions.extend([Action::Update, Action::KeepLaterChange]);
+
+        let expected: Vec<u8> = [100].into_iter().chain(0..98).chain([99]).collect();
+        assert_eq!(listed(&actions, REPORTED_KEYS_MAX), expected);
+    }
 }
