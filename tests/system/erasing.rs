@@ -117,6 +117,9 @@ async fn deleted_secrets_are_in_no_file_after_the_logs_are_erased() {
     run("defrag").await.assert_success();
     assert!(any_file_matches(&log, PASSWORD_PATTERN));
 
+    let partial = run("defrag --cluster").await;
+    partial.assert_failure(5, "hint: it has succeeded for 2 of 3 members");
+
     cluster.nodes[absent].start_or_restart();
     cluster.ready().await;
     let printed = run("defrag --cluster --erase-log").await.assert_success();

@@ -82,6 +82,23 @@ impl Failure {
         }
     }
 
+    /// The failure of a command that sends a request for each of `total` `items`, of which
+    /// `succeeded` were executed. The usual hint for a missing quorum says that nothing was.
+    pub(crate) fn after_steps(
+        error: Error,
+        succeeded: usize,
+        total: usize,
+        items: &str,
+    ) -> Failure {
+        let mut failure = Failure::from(error);
+        if failure.exit == Exit::NoQuorum && succeeded > 0 {
+            failure.hint = format!(
+                "it has succeeded for {succeeded} of {total} {items}; correct what the status command shows, and run it again"
+            );
+        }
+        failure
+    }
+
     /// The server's error that has caused the failure, if it is a known one.
     pub(crate) fn error_code(&self) -> Option<ErrorCode> {
         ErrorCode::find_in(&self.message)

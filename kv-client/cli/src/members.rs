@@ -449,8 +449,11 @@ impl Session {
             );
         }
 
+        let endpoints = self.select_endpoints(EndpointArgs { cluster }).await?;
+        let endpoint_count = endpoints.len();
+        let mut finished_count = 0;
         let mut last_error = None;
-        for endpoint in self.select_endpoints(EndpointArgs { cluster }).await? {
+        for endpoint in endpoints {
             let result = if erase_log {
                 kv_client::internals::defragment_and_erase_log(&self.client, &endpoint).await
             } else {
@@ -458,10 +461,13 @@ impl Session {
             };
 
             match result {
-                Ok(()) => print(format!(
-                    "Finished defragmenting etcd member[{}]{suffix}\n",
-                    EscapeControls(endpoint)
-                ))?,
+                Ok(()) => {
+                    finished_count += 1;
+                    print(format!(
+                        "Finished defragmenting etcd member[{}]{suffix}\n",
+                        EscapeControls(endpoint)
+                    ))?;
+                }
                 Err(error) => {
                     errln!(
                         "Failed to defragment etcd member[{}] ({})",
@@ -480,7 +486,12 @@ impl Session {
                 message,
                 "the member may still be defragmenting; allow more time with --command-timeout",
             )),
-            Some(error) => Err(error.into()),
+            Some(error) => Err(Failure::after_steps(
+                error,
+                finished_count,
+                endpoint_count,
+                "members",
+            )),
         }
     }
 
@@ -531,12 +542,14 @@ impl Session {
                     header: active_alarms.header,
                     alarms: vec![],
                 };
-                for alarm in active_alarms.alarms {
+                let alarm_count = active_alarms.alarms.len();
+                for (index, alarm) in active_alarms.alarms.iter().enumerate() {
                     let request =
                         alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
-                    response
-                        .alarms
-                        .extend(self.client.alarm(request).await?.alarms);
+                    let disarmed = self.client.alarm(request).await.map_err(|error| {
+                        Failure::after_steps(error, index, alarm_count, "alarms")
+                    })?;
+                    response.alarms.extend(disarmed.alarms);
                 }
                 response
             }
