@@ -121,6 +121,10 @@ async fn recovery_compacts_a_history_whose_end_other_members_may_have_replaced()
 
     let report = recover(&mut site, leader);
     assert!(report.contains("Not kept: the history"), "{report}");
+    // The manual takes the last common revision from this line, so it must exclude that write.
+    let applied = report.lines().find(|line| line.contains("applied up to"));
+    let (_, revision) = applied.unwrap().rsplit_once(' ').unwrap();
+    assert!(revision.parse::<i64>().unwrap() <= committed, "{report}");
 
     site.write_keys("key/new", 1).await;
     site.assert_rejects(committed + 1).await;
