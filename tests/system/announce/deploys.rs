@@ -126,7 +126,25 @@ impl Deployment {
             assert!(balancer.terminate(DEADLINE).await.success());
             balancer.start_or_restart();
             self.wait_until_all_are_up().await;
+            self.wait_until_grpc_client_uses(index).await;
         }
+    }
+
+    /// A gRPC client waits a second or more after a refused connection. If the other balancer
+    /// stopped meanwhile, the client would fail its calls without trying this one.
+    async fn wait_until_grpc_client_uses(&self, balancer: usize) {
+        let ports = BalancerPorts::starting_at(self.balancers[balancer].1);
+        let stats = Browser::new(url(ports.stats));
+        eventually("a call of the gRPC client", || async {
+            let (_, metrics) = stats.page("/metrics").await?;
+            let has_calls = metrics.lines().any(|line| {
+                line.starts_with("quorate_lb_backend_requests_total{")
+                    && line.contains(r#"service="rpc""#)
+                    && !line.ends_with(" 0")
+            });
+            if has_calls { Ok(()) } else { Err(metrics) }
+        })
+        .await;
     }
 
     async fn start_load(&self) -> Process {
