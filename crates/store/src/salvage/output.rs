@@ -9,12 +9,12 @@
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use kv_core::{Authorship, KeyRange, MetadataEntry, Record, Revision};
+use kv_core::{Authorship, KeyRange, MetadataEntry, Record, Restorer, Revision};
 use kv_process::words::count;
 
 use super::{
     base_state::first_revision,
-    error::Result,
+    error::{Result, unusable_error},
     replay::{Salvage, StateAccuracy, visit_live_keys},
 };
 
@@ -98,6 +98,15 @@ impl Salvage {
 
         losses.lost_keys.sort();
         losses
+    }
+
+    /// Fails if a restore would reject the revision of the backup. That can be one above the
+    /// store's, which damage may have set to the largest valid number.
+    pub(super) fn check_backup_revision(&self) -> Result<()> {
+        let compacted = self.first_complete_revision();
+        let revision = self.state.revision().max(compacted);
+        let empty_state = Restorer::new().finish(revision, compacted);
+        empty_state.map(drop).map_err(unusable_error)
     }
 
     /// The first revision from which the history is correct, except for the keys that are reported

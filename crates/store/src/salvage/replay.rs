@@ -120,7 +120,7 @@ impl Salvage {
             StateAccuracy::MetadataOnly
         };
 
-        Ok(Salvage {
+        let salvage = Salvage {
             state,
             sources: RecordSources {
                 reader,
@@ -133,7 +133,9 @@ impl Salvage {
             accuracy,
             uncertain_entries: 0,
             has_seen_user: false,
-        })
+        };
+        salvage.check_backup_revision()?;
+        Ok(salvage)
     }
 
     /// The state so far. It includes keys whose values are lost.
