@@ -67,6 +67,8 @@ pub(super) struct PolledMember {
     pub(super) previous: Option<StateResponse>,
     /// The age of the latest response or, if there is none, the time since the first poll.
     pub(super) age: Duration,
+    /// The part of `age` before the first poll that the member has missed.
+    pub(super) unpolled: Duration,
     /// Whether the member responds, but its release does not report its state.
     pub(super) runs_older_release: bool,
 }
@@ -387,22 +389,29 @@ fn describe_member(
 }
 
 /// How long a member has been silent in milliseconds, and whether that is only a lower bound. The
-/// time is exact if the reporting member has heard from the silent one itself. A leader only counts
-/// from its election, but the timeline also has the outages that earlier leaders recorded.
+/// time is exact if the reporting member has heard from the silent one itself, and has kept asking.
+/// A leader only counts from its election, but the timeline also has the outages that earlier
+/// leaders recorded.
 fn silence_duration(
     polled: &PolledMember,
     leader_view: Option<&MemberReport>,
     outage_ms: Option<u64>,
 ) -> (u64, bool) {
     let leader_silence_ms = leader_view.map_or(0, |leader_view| leader_view.for_ms);
-    let response_age_ms = millis(polled.age);
-    let has_responded = polled.latest.is_some();
+    // The periodic diagnosis polls a healthy cluster rarely, and that time is no silence.
+    let has_paused = polled.unpolled > RESPONSE_AGE_MAX;
+    let response_age_ms = if has_paused {
+        millis(polled.age.saturating_sub(polled.unpolled))
+    } else {
+        millis(polled.age)
+    };
+    let has_seen_start = polled.latest.is_some() && !has_paused;
 
     let mut silence_ms = response_age_ms.max(leader_silence_ms);
-    if !has_responded {
+    if !has_seen_start {
         silence_ms = silence_ms.max(outage_ms.unwrap_or(0));
     }
-    let is_lower_bound = !has_responded || response_age_ms < leader_silence_ms;
+    let is_lower_bound = !has_seen_start || response_age_ms < leader_silence_ms;
     (silence_ms, is_lower_bound)
 }
 

@@ -40,6 +40,8 @@ struct RecentResponses {
     latest: StateResponse,
     previous: Option<StateResponse>,
     received_at: Instant,
+    /// When the first poll after the latest response began, if it got none.
+    first_missed_at: Option<Instant>,
 }
 
 /// How a member responded. Each variant holds the ID of the member.
@@ -119,6 +121,7 @@ impl Overview {
                 .or_insert_with(Instant::now);
         }
 
+        let started_at = Instant::now();
         let links = self.0.links.reports();
         let polls = members.iter().map(|(id, (member, _is_voter))| {
             let timeout = poll_state.response_timeout(*id, &links);
@@ -136,6 +139,7 @@ impl Overview {
                         latest: *latest,
                         previous,
                         received_at: Instant::now(),
+                        first_missed_at: None,
                     };
                     poll_state.responses.insert(id, recent);
                 }
@@ -145,6 +149,9 @@ impl Overview {
                 }
                 PollOutcome::NoResponse(id) => {
                     poll_state.unresponsive.insert(id);
+                    if let Some(recent) = poll_state.responses.get_mut(&id) {
+                        recent.first_missed_at.get_or_insert(started_at);
+                    }
                 }
             }
         }
@@ -247,6 +254,9 @@ impl Overview {
                 latest: recent.map(|recent| recent.latest.clone()),
                 previous: recent.and_then(|recent| recent.previous.clone()),
                 age: since.map_or(Duration::ZERO, Instant::elapsed),
+                unpolled: recent
+                    .and_then(|recent| Some(recent.first_missed_at? - recent.received_at))
+                    .unwrap_or_default(),
                 runs_older_release: poll_state.unsupported.contains(&id),
             }
         });

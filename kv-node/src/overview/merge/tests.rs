@@ -220,6 +220,16 @@ fn summary_states_the_failure_tolerance() {
 
 /// A leader that was elected after a member had died does not know when that was.
 #[test]
+fn time_without_polls_is_not_silence() {
+    let mut results = three_voters();
+    results.members[N3].unpolled = Duration::from_secs(55);
+
+    // Only the last 5 s of the 60 s since its response count, and the leader has seen more.
+    let problems = merge(&results).problems;
+    assert_eq!(problems[0].text, "n3 has not responded for at least 34 s");
+}
+
+#[test]
 fn silence_of_unknown_length_is_shown_as_lower_bound() {
     let mut results = three_voters();
     results.members[N3].latest = None;
