@@ -14,8 +14,8 @@ const CONTEXT_LINES: usize = 2;
 /// Once a diff is this long, further lines are only counted.
 const DIFF_BYTES_MAX: usize = 256 << 10;
 /// Values with many edits take quadratic time. After this time, the rest is reported as replaced,
-/// which is correct but longer.
-const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
+/// which is correct but longer. Unit tests expect the shortest diff, however busy the machine is.
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 50 });
 
 /// Renders the difference between two values of a key, where `None` means that it does not exist.
 ///
