@@ -218,7 +218,6 @@ fn summary_states_the_failure_tolerance() {
     }
 }
 
-/// A leader that was elected after a member had died does not know when that was.
 #[test]
 fn time_without_polls_is_not_silence() {
     let mut results = three_voters();
@@ -229,6 +228,7 @@ fn time_without_polls_is_not_silence() {
     assert_eq!(problems[0].text, "n3 has not responded for at least 34 s");
 }
 
+/// A leader that was elected after a member had died does not know when that was.
 #[test]
 fn silence_of_unknown_length_is_shown_as_lower_bound() {
     let mut results = three_voters();
