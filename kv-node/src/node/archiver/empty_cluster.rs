@@ -85,13 +85,8 @@ pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
 
 /// Never returns if the archive has data that this cluster has lost.
 async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
-    if let Some(directory) = archive.local_path()
-        && !directory.exists()
-    {
-        tracing::warn!(%archive, "{MISSING_DIRECTORY}");
-    }
-
     let contents = read_contents_with_retry(node, archive).await;
+    warn_if_directory_is_missing(node, archive).await;
     if !contents.has_keys && contents.lineage_ids.is_empty() {
         return;
     }
@@ -112,6 +107,22 @@ async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
         tracing::error!(%archive, "{NEEDS_RESTORE}");
     }
     std::future::pending().await
+}
+
+/// Warns, once per start, if the cluster is empty and its `file://` archive has no directory.
+///
+/// The first upload creates that directory, and does not wait for the check that precedes serving.
+/// The archiver therefore calls this too, before it uploads.
+pub(super) async fn warn_if_directory_is_missing(node: &Node, archive: &Archive) {
+    if let Some(directory) = archive.local_path()
+        && is_new_and_empty(node)
+        && let Ok(false) = tokio::fs::try_exists(directory).await
+    {
+        let status = &node.inner.archive_and_standby_status;
+        status
+            .missing_directory_warning
+            .get_or_init(|| tracing::warn!(%archive, "{MISSING_DIRECTORY}"));
+    }
 }
 
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.

@@ -260,6 +260,8 @@ impl Archiver<'_> {
         node.ensure_lineage()
             .await
             .map_err(|error| ArchiveError::Cluster(error.to_string()))?;
+        empty_cluster::warn_if_directory_is_missing(node, self.archive).await;
+
         let shipped = shipper
             .step(&ChangeSource::for_leader(node, self.options))
             .await?;
