@@ -54,6 +54,20 @@ async fn assert_fails_without_executing(line: &str, endpoint: &str) {
     );
 }
 
+/// The node responds, so the error must not send the operator to look for a stopped process.
+async fn assert_unhealthy_for_lack_of_a_leader(endpoint: &str) {
+    let mut command = quorate();
+    command.args(["--dial-timeout=60s", "--endpoints", endpoint]);
+    let output = command.args(["endpoint", "health"]).run_async().await;
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(NO_QUORUM_EXIT_CODE), "{stderr}");
+    assert!(
+        stderr.contains("1 of 1 endpoints failed the health check") && stderr.contains("leader"),
+        "{stderr}"
+    );
+}
+
 /// The role of the only node that keeps running.
 #[derive(Clone, Copy)]
 enum Survivor {
@@ -110,6 +124,8 @@ async fn assert_rejects_until_quorum_returns(survivor_role: Survivor) {
             join_all(COMMANDS.map(|line| assert_fails_without_executing(line, endpoint)))
         );
     }
+
+    assert_unhealthy_for_lack_of_a_leader(url).await;
 
     // A put with a long timeout waits, and succeeds once the quorum is restored.
     let long_timeout_client = connect(url, DEADLINE);

@@ -90,7 +90,11 @@ impl Session {
             .fields(|| response_fields(&responses, Fields::status)),
         )?;
 
-        check_responses(&responses, "the ERRORS column shows the reason")?;
+        check_responses(
+            &responses,
+            "did not respond",
+            "the ERRORS column shows the reason",
+        )?;
         let mut statuses = responses
             .iter()
             .filter_map(|response| response.result.as_ref().ok());
@@ -118,9 +122,11 @@ impl Session {
         .fields(|| Fields::default().add_each(&responses, add_health_fields));
         self.show(formats)?;
 
+        // A node without a quorum responds, but fails the check.
         check_responses(
             &responses,
-            "check that those nodes are running and reachable",
+            "failed the health check",
+            "a healthy node runs, is reachable, and has a leader; the status command shows what is wrong",
         )
     }
 
@@ -142,6 +148,7 @@ impl Session {
 
         check_responses(
             &responses,
+            "did not respond",
             "check that those nodes are running and reachable",
         )
     }
@@ -330,9 +337,14 @@ where
     join_all(requests).await
 }
 
-/// Returns a failure if an endpoint did not respond, or rejected the request. The first error
-/// decides the exit code. `hint` is used unless that error has a more specific one.
-fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> CommandResult {
+/// Returns a failure if the request to an endpoint has failed. `verdict` ends the sentence that
+/// counts those endpoints. The first error decides the exit code, and `hint` is used unless that
+/// error has a more specific one.
+fn check_responses<T>(
+    responses: &[EndpointResponse<T>],
+    verdict: &str,
+    hint: &'static str,
+) -> CommandResult {
     let failed_count = responses
         .iter()
         .filter(|response| response.result.is_err())
@@ -344,16 +356,13 @@ fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> 
         return Ok(Exit::Ok);
     };
 
-    // This endpoint has responded, so the message below would be wrong.
+    // A rejection has its own message and hint.
     if let Error::Rejected { .. } = error {
         return Err(error.clone().into());
     }
 
     let hint = connection_hint(&error.to_string()).unwrap_or(hint);
-    let message = format!(
-        "{failed_count} of {} endpoints did not respond",
-        responses.len()
-    );
+    let message = format!("{failed_count} of {} endpoints {verdict}", responses.len());
     Err(Failure::new(
         Failure::from(error.clone()).exit,
         message,
