@@ -43,7 +43,7 @@ jobs:
         with:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy slow long containers clients kubernetes docs manual
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy slow long serial containers clients kubernetes docs manual
       # Otherwise the cache could not be saved.
       - run: sudo chown -R "$USER" target ~/.cargo
 

@@ -79,6 +79,15 @@ impl DemoFixture {
         .await;
     }
 
+    /// Waits until `run` has added voters. If it ends first, its output says why.
+    async fn wait_for_added_voters(&self, count: usize, mut run: Child) -> Child {
+        tokio::select! {
+            () = self.wait_for_voters(count) => return run,
+            _ = run.wait() => {}
+        }
+        panic!("the run has ended early: {}", wait_for_output(run).await.1);
+    }
+
     /// Waits until the web app with this name runs, and returns its process ID.
     async fn wait_for_web_app(&self, name: &str) -> u32 {
         eventually("the web app", || async {
@@ -103,12 +112,18 @@ impl DemoFixture {
     }
 }
 
-/// Waits for a chaos run to end, and checks its exit code and output.
-async fn assert_exits_with(run: Child, code: i32, expected: &str) {
+/// Waits for a chaos run to end, and returns its exit code and output.
+async fn wait_for_output(run: Child) -> (Option<i32>, String) {
     let output = run.wait_with_output().await.unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code(), printed)
+}
+
+/// Waits for a chaos run to end, and checks its exit code and output.
+async fn assert_exits_with(run: Child, code: i32, expected: &str) {
+    let (exit_code, printed) = wait_for_output(run).await;
     assert!(
-        output.status.code() == Some(code) && printed.contains(expected),
+        exit_code == Some(code) && printed.contains(expected),
         "{printed}"
     );
 }
@@ -173,21 +188,21 @@ async fn interrupted_chaos_run_leaves_no_added_members() {
 
     // `remove-node` first adds the node that it removes.
     let run = fixture.spawn_chaos("remove-node", MANY_ROUNDS);
-    fixture.wait_for_voters(4).await;
+    let run = fixture.wait_for_added_voters(4, run).await;
     send_signal(run.id().unwrap(), Signal::INT);
     assert_exits_with(run, EXIT_PASSED, "PASSED").await;
     assert_eq!(fixture.members().await, original_members);
 
     // The added nodes are removed even if the run is killed.
-    let mut run = fixture.spawn_chaos("add-node", MANY_ROUNDS);
-    fixture.wait_for_voters(5).await;
+    let run = fixture.spawn_chaos("add-node", MANY_ROUNDS);
+    let mut run = fixture.wait_for_added_voters(5, run).await;
     run.kill().await.unwrap();
     fixture.wait_for_voters(3).await;
     assert_eq!(fixture.members().await, original_members);
 
     // Pause the run, so that it cannot remove its added nodes before the demo stops.
     let run = fixture.spawn_chaos("add-node", MANY_ROUNDS);
-    fixture.wait_for_voters(5).await;
+    let run = fixture.wait_for_added_voters(5, run).await;
     send_signal(run.id().unwrap(), Signal::STOP);
     fixture.stop().await;
     send_signal(run.id().unwrap(), Signal::CONT);
