@@ -18,13 +18,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     env:
-      # Lints and rustdoc's JSON change with each release. scripts/test reads this line.
+      # Formatting and lints change with each release. scripts/test reads this line.
       RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - uses: Swatinem/rust-cache@v2
-      - run: scripts/test fmt lint clippy surface
+      - run: scripts/test fmt lint clippy
 
   # The script installs what it needs, which takes root.
   rest:

@@ -191,12 +191,11 @@ async fn add_samples(store: &Client) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use quorate_surface::{CommandLine, Kind, check_against_listings};
+    use quorate_harness::surface;
 
-    /// Compares the flags with the lists recorded for each release, see tests/surface/README.md.
     #[test]
-    fn released_command_line_is_still_accepted() {
-        let line = CommandLine::new("library", super::Cli::command());
-        check_against_listings(Kind::Library, &line.entries()).unwrap();
+    fn command_line_matches_the_snapshot() {
+        let entries = surface::command_line("library", super::Cli::command());
+        surface::assert_snapshot("example-library", &entries);
     }
 }

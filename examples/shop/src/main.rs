@@ -152,12 +152,11 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use quorate_surface::{CommandLine, Kind, check_against_listings};
+    use quorate_harness::surface;
 
-    /// Compares the commands and flags with those of all releases, see tests/surface/README.md.
     #[test]
-    fn released_command_line_is_still_accepted() {
-        let line = CommandLine::new("shop", super::Cli::command());
-        check_against_listings(Kind::Shop, &line.entries()).unwrap();
+    fn command_line_matches_the_snapshot() {
+        let entries = surface::command_line("shop", super::Cli::command());
+        surface::assert_snapshot("example-shop", &entries);
     }
 }

@@ -3,12 +3,9 @@
 //!
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
-//!
-//! `quorate_surface::check_against_listings` compares the collected fields with the checked-in
-//! listing of released and added fields, so that none disappears unnoticed.
 
 use quorate_harness::DEADLINE;
-use quorate_surface::{Entries, Kind};
+use quorate_harness::surface::{Entries, assert_snapshot};
 use serde_json::{Value, json};
 
 use super::fields;
@@ -234,7 +231,7 @@ impl FieldCollector {
 }
 
 #[tokio::test]
-async fn command_fields_match_the_listing() {
+async fn command_fields_match_the_snapshot() {
     let mut collector = FieldCollector {
         node: Node::start(ARCHIVE_FLAG).await,
         entries: Entries::new(),
@@ -259,5 +256,5 @@ async fn command_fields_match_the_listing() {
     collector.query_unusual_endpoints().await;
     collector.salvage().await;
 
-    quorate_surface::check_against_listings(Kind::CommandFields, &collector.entries).unwrap();
+    assert_snapshot("command-fields", &collector.entries);
 }

@@ -1,5 +1,4 @@
-//! Runs the real binary in each case below, and compares its exit codes with the listings in
-//! tests/surface, which record what each release promises.
+//! Runs the real binary in each case below, and compares its exit codes with the snapshot.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,11 +6,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use http::Response;
-use quorate_harness::DEADLINE;
-use quorate_surface::{Entries, Kind};
+use quorate_harness::surface::{Entries, assert_snapshot};
+use quorate_harness::{DEADLINE, quorate_path};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::program::{self, Invocation};
+use super::program::Invocation;
 use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
 /// The name and command line of each case. The cases run in this order against one node.
@@ -211,7 +210,7 @@ async fn exit_code_entry(case: &str, invocation: Invocation) -> String {
 }
 
 #[tokio::test]
-async fn exit_codes_match_the_listing() {
+async fn exit_codes_match_the_snapshot() {
     let mut node = Node::start(ARCHIVE_FLAG).await;
     let closed_address = free_address();
     let timeout_address = start_timeout_server().await;
@@ -243,7 +242,7 @@ async fn exit_codes_match_the_listing() {
     }
 
     let link = node.dir().join("etcdctl");
-    symlink(program::path(), &link).unwrap();
+    symlink(quorate_path(), &link).unwrap();
     for (case, line, input) in ETCDCTL_CASES {
         entries.insert(
             exit_code_entry(case, node.command_with_program(&link, line).input(input)).await,
@@ -271,5 +270,5 @@ async fn exit_codes_match_the_listing() {
         .await,
     );
 
-    quorate_surface::check_against_listings(Kind::ExitCodes, &entries).unwrap();
+    assert_snapshot("exit-codes", &entries);
 }

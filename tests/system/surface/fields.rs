@@ -1,10 +1,7 @@
 //! Collects the paths of the fields in a JSON value, written as in jq: `.kvs[].key`.
-//!
-//! `Entries` is a set of text lines, here one for each field. The tests compare it with what
-//! earlier releases offered, so that no field disappears unnoticed.
 
 use quorate_harness::eventually;
-use quorate_surface::Entries;
+use quorate_harness::surface::Entries;
 use serde_json::Value;
 
 /// Objects whose keys are data, and so are not collected: the addresses of backends, the errors

@@ -3,9 +3,10 @@
 
 use std::os::unix::fs::symlink;
 
-use quorate_surface::{Entries, Kind, check_against_listings};
+use quorate_harness::quorate_path;
+use quorate_harness::surface::{Entries, assert_snapshot};
 
-use super::program::{self, Invocation};
+use super::program::Invocation;
 
 /// The name of a link, its arguments, and text that only the intended command prints.
 const CASES: [(&str, &str, &str); 10] = [
@@ -22,12 +23,12 @@ const CASES: [(&str, &str, &str); 10] = [
 ];
 
 #[tokio::test]
-async fn symlink_behavior_matches_the_listing() {
+async fn symlink_behavior_matches_the_snapshot() {
     let mut entries = Entries::new();
     for (name, arguments, expected) in CASES {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join(name);
-        symlink(program::path(), &link).unwrap();
+        symlink(quorate_path(), &link).unwrap();
 
         if Invocation::new(&link, dir.path(), arguments)
             .combined_output()
@@ -38,6 +39,5 @@ async fn symlink_behavior_matches_the_listing() {
         }
     }
 
-    // The listings in tests/surface record what each release supports.
-    check_against_listings(Kind::Links, &entries).unwrap();
+    assert_snapshot("links", &entries);
 }

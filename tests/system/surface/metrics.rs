@@ -1,8 +1,8 @@
-//! Checks that the names, types and labels of released metrics, which are listed in tests/surface,
-//! still exist, and that docs/reference/metrics.md describes every metric.
+//! Compares the names, types and labels of metrics with the snapshot, and checks that
+//! docs/reference/metrics.md describes every metric.
 
 use quorate_harness::eventually;
-use quorate_surface::{Entries, Kind};
+use quorate_harness::surface::{Entries, assert_snapshot};
 use regex::Regex;
 
 use super::servers::{Node, Server};
@@ -98,7 +98,7 @@ async fn wait_for_metrics(server: &Server, required: &[&str]) -> Entries {
 }
 
 #[tokio::test]
-async fn metrics_match_the_listing() {
+async fn metrics_match_the_snapshot() {
     // `--reap-after` makes the leader remove the dead learner, which counts as an autopilot action.
     let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
     let learner = node.start_learner().await;
@@ -122,5 +122,5 @@ async fn metrics_match_the_listing() {
     entries.extend(wait_for_metrics(&web, &["quorate_web_http_requests_total"]).await);
     entries.extend(wait_for_metrics(&balancer, &BALANCER_METRICS).await);
     entries.extend(wait_for_metrics(&node.server, &DEAD_LEARNER_METRICS).await);
-    quorate_surface::check_against_listings(Kind::Metrics, &entries).unwrap();
+    assert_snapshot("metrics", &entries);
 }

@@ -1,20 +1,13 @@
 //! Runs the binary whose public surface is checked.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Output, Stdio};
 
-use quorate_harness::{DEADLINE, quorate_path};
+use quorate_harness::DEADLINE;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-
-/// The path of the `quorate` binary of this build. `QUORATE_SURFACE_PROGRAM` overrides it, so that
-/// the public interface of a released binary can be recorded.
-pub(super) fn path() -> PathBuf {
-    let override_path = std::env::var_os("QUORATE_SURFACE_PROGRAM");
-    override_path.map_or(quorate_path().into(), PathBuf::from)
-}
 
 /// One run of the program.
 pub(super) struct Invocation {

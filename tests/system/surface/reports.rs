@@ -1,16 +1,14 @@
 //! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only
 //! when something is wrong.
-//!
-//! The fields (`Entries`) are compared with a listing of the public interface.
 
-use quorate_surface::{Entries, Kind};
+use quorate_harness::surface::{Entries, assert_snapshot};
 use serde_json::json;
 
 use super::fields;
 use super::servers::{ARCHIVE_FLAG, Node};
 
-/// The route of a report, and the command that prints it. In the listing, the route appears without
-/// its query, and the command only up to its first quoted argument.
+/// The route of a report, and the command that prints it. In the snapshot, the route appears
+/// without its query, and the command only up to its first quoted argument.
 struct Report {
     route: &'static str,
     command: &'static str,
@@ -201,7 +199,7 @@ async fn history_fields() -> Entries {
 }
 
 #[tokio::test]
-async fn report_fields_match_the_listing() {
+async fn report_fields_match_the_snapshot() {
     // The scenarios run concurrently, because they mostly wait until their learner counts as dead.
     // With `--reap-after 0`, the learner is never removed.
     let (mut entries, learner_kept, learner_removed, replication, history, balancer) = tokio::join!(
@@ -223,5 +221,5 @@ async fn report_fields_match_the_listing() {
         .into_iter()
         .flatten(),
     );
-    quorate_surface::check_against_listings(Kind::ReportFields, &entries).unwrap();
+    assert_snapshot("report-fields", &entries);
 }

@@ -1,10 +1,9 @@
 //! HTTP routes with the status of their responses, and the fields of these responses.
 //!
-//! Both are collected from running servers as `Entries`, one line of text each, and compared with
-//! the listings in tests/surface, so that nothing that a release has offered disappears.
+//! Both are collected from running servers and compared with their snapshots.
 
 use quorate_harness::eventually;
-use quorate_surface::{Entries, Kind, check_against_listings};
+use quorate_harness::surface::{Entries, assert_snapshot};
 use reqwest::{Response, StatusCode, header};
 use serde_json::Value;
 
@@ -323,7 +322,7 @@ async fn read_json_body(response: Response) -> Value {
 }
 
 #[tokio::test]
-async fn routes_and_their_fields_match_the_listing() {
+async fn routes_and_their_fields_match_the_snapshot() {
     let extra_flags = "";
     let node = Node::start(extra_flags).await;
     let mut collector = RouteCollector::default();
@@ -377,6 +376,6 @@ async fn routes_and_their_fields_match_the_listing() {
         .await;
     collector.send_all(&balancer, BALANCER).await;
 
-    check_against_listings(Kind::Routes, &collector.routes).unwrap();
-    check_against_listings(Kind::RouteFields, &collector.fields).unwrap();
+    assert_snapshot("routes", &collector.routes);
+    assert_snapshot("route-fields", &collector.fields);
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use kv_proto::Method;
-use quorate_surface::Entries;
+use quorate_harness::surface::Entries;
 use tokio::net::TcpStream;
 
 use super::servers::Server;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use quorate_harness::{DEADLINE, Process, eventually, reserve_ports};
+use quorate_harness::{DEADLINE, Process, eventually, quorate_path, reserve_ports};
 use reqwest::{Client, Response, redirect::Policy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::program::{self, Invocation};
+use super::program::Invocation;
 
 /// An address at which nothing listens yet.
 pub(super) fn free_address() -> String {
@@ -31,7 +31,7 @@ impl Server {
         let args = shlex::split(args).unwrap();
         let http = Client::builder().no_proxy().redirect(Policy::none());
         let mut server = Server {
-            process: Process::start_program(&program::path(), &args[0].clone(), dir, args),
+            process: Process::start_program(Path::new(quorate_path()), &args[0].clone(), dir, args),
             http: http.timeout(DEADLINE).build().unwrap(),
             address,
         };
@@ -100,7 +100,7 @@ impl Node {
 
     /// Prepares `quorate ARGS` to run in this node's folder, with this node as its endpoint.
     pub(super) fn command(&self, args: &str) -> Invocation {
-        self.command_with_program(&program::path(), args)
+        self.command_with_program(Path::new(quorate_path()), args)
     }
 
     /// Like [`Self::command`], but runs `program`, such as a link to the binary.

@@ -1,12 +1,11 @@
 //! Detects the environment variables that do not belong to a flag, each by its effect.
 //!
-//! Each effect becomes a line in `Entries`, which is compared with the checked-in listing of what
-//! releases support.
+//! Each effect becomes a line of the snapshot.
 
 use std::fs;
 
+use quorate_harness::surface::{Entries, assert_snapshot};
 use quorate_harness::{DEADLINE, eventually};
-use quorate_surface::{Entries, Kind, check_against_listings};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::timeout;
 
@@ -272,7 +271,7 @@ async fn worker_thread_variables(node: &Node) -> Entries {
 }
 
 #[tokio::test]
-async fn other_variables_match_the_listing() {
+async fn other_variables_match_the_snapshot() {
     let backup_flags =
         "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
     let node = Node::start(backup_flags).await;
@@ -293,5 +292,5 @@ async fn other_variables_match_the_listing() {
         entries.insert("RUST_LOG is read by get".to_owned());
     }
 
-    check_against_listings(Kind::OtherVariables, &entries).unwrap();
+    assert_snapshot("other-variables", &entries);
 }

@@ -9,6 +9,7 @@
 //!   [`enable_auth`] enables authentication.
 //! - [`get`] and [`http_client`] send HTTP requests.
 //! - [`eventually`] waits for a condition, for at most [`DEADLINE`].
+//! - [`surface`] compares the public interface of a program with its snapshots.
 //!
 //! No process outlives its test, and a failing test prints the logs of all processes.
 //!
@@ -58,6 +59,7 @@ mod peers;
 mod process;
 pub mod programs;
 mod requests;
+pub mod surface;
 mod system;
 mod wait;
 
