@@ -18,7 +18,7 @@ binary_of_this_tree() {
 }
 
 # revision_of RELEASE-OR-REVISION: prints the name that git knows. scripts/release tags releases;
-# the first six have no tags.
+# the first seven have no tags.
 revision_of() {
   case $1 in
     0.1.0) echo b429a3b2f0895cbcfab6c7714a7eff50002e25b2 ;;
@@ -27,6 +27,7 @@ revision_of() {
     0.1.3) echo 199d55cf1f34e86e9b317e813d79bbb35b9c86b9 ;;
     0.1.4) echo 18f3d5fbb936e4f1fc179112e115a294dc4c7237 ;;
     0.1.5) echo 883ae5ffc90efb834edad69e2436a25060435498 ;;
+    0.1.6) echo 8044a8f365cf3eb754e00dfd4a435f6de446b486 ;;
     *) if [[ $1 == *.*.* ]] && git show-ref --quiet --verify "refs/tags/v$1"; then echo "refs/tags/v$1"; else echo "$1"; fi ;;
   esac
 }

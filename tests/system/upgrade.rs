@@ -10,7 +10,10 @@ mod forks;
 mod history;
 mod nodes;
 mod quotas;
+mod skips;
+mod ttl;
 
+use std::fs;
 use std::path::Path;
 
 use quorate_harness::fixtures::{read_json_lines, unpack_for_each_build};
@@ -25,6 +28,31 @@ const CLUSTER_NETWORK: &str = "127.77.0";
 /// The first three octets of the peer addresses in the fixtures of migration targets.
 const STANDBY_NETWORK: &str = "127.77.1";
 
+/// Unpacks each fixture twice. The second time, a node has lost its store, and rebuilds it from its
+/// log.
+fn unpack_with_and_without_store(
+    fixture: &str,
+    node: &str,
+) -> impl Iterator<Item = tempfile::TempDir> {
+    let without_store = unpack_for_each_build(fixture)
+        .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
+    unpack_for_each_build(fixture).chain(without_store)
+}
+
+/// Starts n1 of a fixture that has no other node.
+async fn start_one_node(dir: &Path, peer_url: &str) -> UpgradedCluster {
+    let mut node = UpgradedCluster::prepare(Launcher::new(1).in_dir(dir).peer_urls([peer_url]));
+    node.start(N1..N2).await;
+    node
+}
+
+/// Creates the data directory of the node `name` in `dir`, from a backup or an archive.
+fn restore_one_node(dir: &Path, source: &str, name: &str) {
+    let mut restore = quorate();
+    restore.args(["snapshot", "restore", source, "--data-dir", name]);
+    restore.current_dir(dir).run().assert_success();
+}
+
 /// The nodes n1, n2 and n3 of a fixture, not started yet.
 fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> UpgradedCluster {
     let mut nodes =
@@ -38,9 +66,7 @@ fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> Upgraded
 fn restore_three_nodes(dir: &Path) -> UpgradedCluster {
     let nodes = UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir));
     for name in ["n1", "n2", "n3"] {
-        let mut restore = quorate();
-        restore.args(["snapshot", "restore", "backup.db", "--data-dir", name]);
-        restore.current_dir(dir).run().assert_success();
+        restore_one_node(dir, "backup.db", name);
     }
     nodes
 }
@@ -48,7 +74,7 @@ fn restore_three_nodes(dir: &Path) -> UpgradedCluster {
 /// Starts the etcd that a standby has copied.
 async fn start_source_etcd(dir: &Path) -> Cluster {
     // The launcher expects the data directory under the name of the first member.
-    std::fs::rename(dir.join("etcd"), dir.join("etcd1")).unwrap();
+    fs::rename(dir.join("etcd"), dir.join("etcd1")).unwrap();
     Launcher::new(1)
         .etcd()
         .named("etcd")

@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(Formats::for_release("0.1.2"), Ok(Formats::new(2, 4)));
 
         for unknown in [
-            "0.1.0", "0.1.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", "",
+            "0.1.0", "0.2.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", "",
         ] {
             let error = Formats::for_release(unknown).unwrap_err();
             assert!(error.contains("from 0.1.1 to "), "{unknown}: {error}");

@@ -12,7 +12,7 @@ from launcher.processes import (
     temporary_folder,
 )
 
-EARLIER_RELEASE = "0.1.5"
+EARLIER_RELEASE = "0.1.6"
 REPOSITORY = "quorate-chart-trial"
 # The tags of the images of EARLIER_RELEASE and of this source tree.
 EARLIER_TAG = "earlier"

@@ -83,7 +83,7 @@ class Checks:
 
         system = self._system
         system.wait_for_status(system.primary, f"the archive has revision {revision}", has_revision)
-        system.run("archive", "verify", system.archive_url)
+        system.run("archive", "verify", system.archive_url, *system.primary.client_flags())
 
         found = self._restore_keys(revision)
         require_none("a restore differs from the primary", copy_differences(keys, found))

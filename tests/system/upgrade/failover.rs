@@ -15,6 +15,7 @@ use quorate_harness::{Launcher, eventually};
 use serde_json::{Value, json};
 
 use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls};
+use super::unpack_with_and_without_store;
 
 /// The first three octets of the peer addresses in the fixtures.
 const NETWORK: &str = "127.77.3";
@@ -80,17 +81,6 @@ async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, respons
         .run_on(ONLY_NODE, &["put", "greeting", "promoted"])
         .unwrap();
     primary.assert_rejects_clients(ONLY_NODE);
-}
-
-/// Unpacks each fixture twice. The second time, a node has lost its store, and rebuilds it from its
-/// log.
-fn unpack_with_and_without_store(
-    fixture: &str,
-    node: &str,
-) -> impl Iterator<Item = tempfile::TempDir> {
-    let without_store = unpack_for_each_build(fixture)
-        .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
-    unpack_for_each_build(fixture).chain(without_store)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

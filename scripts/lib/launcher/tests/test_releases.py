@@ -16,7 +16,7 @@ class Releases(unittest.TestCase):
             "git init && git config user.name test && git config user.email test@example.com"
         )
         self.run_in_repository(
-            "git commit --allow-empty -m release && git tag -a v0.1.6 -m release && "
+            "git commit --allow-empty -m release && git tag -a v0.2.0 -m release && "
             "git commit --allow-empty -m later"
         )
 
@@ -39,6 +39,7 @@ class Releases(unittest.TestCase):
             "0.1.3": "199d55c",
             "0.1.4": "18f3d5f",
             "0.1.5": "883ae5f",
+            "0.1.6": "8044a8f",
         }.items():
             self.assertRegex(
                 self.run_in_repository(f"revision_of {release}"), f"^{commit}[0-9a-f]{{33}}$"
@@ -49,7 +50,7 @@ class Releases(unittest.TestCase):
         binary = self.folder / f"target/revisions/quorate-{commit}-dist"
         binary.parent.mkdir(parents=True)
         binary.touch(mode=0o755)
-        for name in ("0.1.6", "v0.1.6", "HEAD~", commit):
+        for name in ("0.2.0", "v0.2.0", "HEAD~", commit):
             self.assertEqual(self.run_in_repository(f"binary_of {name}"), str(binary))
 
     def test_an_unknown_release_is_refused(self) -> None:
