@@ -6,6 +6,8 @@
 //! that program. As `etcd`, it is a node, and as `etcdctl`, the client.
 
 #[cfg(test)]
+mod surface_tests;
+#[cfg(test)]
 mod typo_tests;
 
 use std::ffi::OsString;
@@ -109,13 +111,15 @@ const COMMANDS_WITH_CLIENT_FLAGS: [&str; 2] = ["announce", "services"];
 const HELP_WORDS: [&str; 3] = ["help", "--help", "-h"];
 /// Names of links to this program, and the commands that they run.
 const SERVER_LINKS: [(&str, &str); 4] = [
-    ("etcd", NODE),
+    (ETCD, NODE),
     ("kv-node", NODE),
     ("loadbalancer", "balancer"),
     ("webapp", "web"),
 ];
 /// The name of a link that provides only the client's commands.
 const CLIENT: &str = "kv-client";
+/// The name of a link that behaves like etcd.
+const ETCD: &str = "etcd";
 /// The name of a link that behaves like etcd's client.
 const ETCDCTL: &str = "etcdctl";
 
@@ -143,6 +147,11 @@ fn server_link(arguments: &[OsString]) -> Option<(&'static str, &'static str)> {
 /// Whether this program was called through a link named `etcdctl`.
 pub(crate) fn is_etcdctl() -> bool {
     is_invoked_as(&arguments_with_implied_command(), ETCDCTL)
+}
+
+/// Whether this program was called through a link named `etcd`.
+pub(crate) fn is_etcd() -> bool {
+    is_invoked_as(&arguments_with_implied_command(), ETCD)
 }
 
 fn is_invoked_as(arguments: &[OsString], name: &str) -> bool {
@@ -218,7 +227,7 @@ fn parse_client_command(program: &str, arguments: &[OsString]) -> Cli {
 
     // If the invalid command is `snapshot restore`, its target directory is marked as an unfinished
     // restore. Otherwise a node that is started there would come up without data.
-    Cli::mark_rejected_restore(arguments);
+    Cli::mark_rejected_restore(arguments, is_etcdctl());
     usage::print_and_exit(&current_command(), &error)
 }
 
@@ -310,9 +319,11 @@ fn translate_node_arguments(
     }
 
     variables::check_etcd_variables(&current_command(), warnings)?;
+    let link_flag =
+        is_etcd().then(|| OsString::from(format!("--{}", kv_node::cli::ETCD_LINK_FLAG)));
     let node_flags = like_etcd::translate(
         &current_command(),
-        node_flags.to_vec(),
+        link_flag.into_iter().chain(node_flags.iter().cloned()),
         read_nonblank_variable,
         |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX),
         &mut |warning| warnings.push(warning),
@@ -379,10 +390,30 @@ fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> Mai
         }
     };
 
-    match <MainCli as clap::FromArgMatches>::from_arg_matches(&matches) {
+    let cli = refuse_ignored_settings(&matches)
+        .and_then(|()| <MainCli as clap::FromArgMatches>::from_arg_matches(&matches));
+    match cli {
         Ok(cli) => cli.command,
         Err(error) => usage::print_and_exit(&current_command(), &error),
     }
+}
+
+/// Fails if a setting would be ignored, and the command would then reach another cluster or protect
+/// less.
+fn refuse_ignored_settings(matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+    let root = MainCli::command();
+    let Some((name, matches)) = matches.subcommand() else {
+        return Ok(());
+    };
+    let Some(running) = root.find_subcommand(name) else {
+        return Ok(());
+    };
+
+    if COMMANDS_WITH_CLIENT_FLAGS.contains(&name) {
+        kv_cli::internals::refuse_ignored_settings(running, matches)?;
+    }
+    variables::refuse_misspelled_variables(&root, running, matches)
+        .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))
 }
 
 /// Makes `quorate chaos FAULT --help` describe that fault.
@@ -438,32 +469,6 @@ mod tests {
     #[test]
     fn full_parser_is_well_formed() {
         full_parser().debug_assert();
-    }
-
-    /// See tests/surface/README.md. This test is here because no other crate can see the commands.
-    #[test]
-    fn commands_flags_and_their_variables_remain() {
-        use quorate_surface::{CommandLine, Kind, check_against_listings};
-
-        let surface = CommandLine::new(PROGRAM, full_parser());
-
-        // etcd's variables are not in clap's tree, but a node asks for each of them.
-        let variables = std::cell::RefCell::new(surface.variables);
-        let record_variable = |name: &str| {
-            if name.starts_with("ETCD_") {
-                variables
-                    .borrow_mut()
-                    .insert(format!("{name} is read by {PROGRAM} {NODE}"));
-            }
-            None
-        };
-        let node = full_parser().find_subcommand(NODE).cloned().unwrap();
-        // `rewrite` is `translate` with the warnings printed to standard error.
-        like_etcd::rewrite(&node, [], record_variable, |_| Ok(String::new())).unwrap();
-
-        check_against_listings(Kind::Commands, &surface.commands).unwrap();
-        check_against_listings(Kind::Flags, &surface.flags).unwrap();
-        check_against_listings(Kind::FlagVariables, &variables.into_inner()).unwrap();
     }
 
     #[test]

@@ -1,10 +1,14 @@
-//! Finds environment variables that look like settings but have no effect.
+//! Finds environment variables that look like settings but have no effect. Most cause a warning.
+//! They are refused if the command would otherwise reach another cluster or protect less.
 
 use anyhow::ensure;
-use clap::Command;
+use clap::{ArgMatches, Command};
+use kv_cli::internals::flag_variables;
 use kv_node::cli::like_etcd;
-use kv_process::settings::variable_names as names_in_environment;
+use kv_process::settings::{ValueError, variable_names as names_in_environment};
 use kv_process::{child::EXIT_WITH_PARENT, settings};
+
+use crate::cli::{NODE, is_etcd};
 
 /// Our variables that belong to no flag. The last one is for the build, whose environment
 /// `cargo run` passes on.
@@ -34,19 +38,55 @@ const COMPOSE_VARIABLES: [&str; 11] = [
 ];
 
 /// A warning about `QUORATE_…` variables that no subcommand of `root` reads. `None` if there are
-/// none, or if the `running` subcommand is not a server. Variables of other subcommands are
-/// accepted, because programs can share an env file.
+/// none, or if the `running` subcommand is not a server.
 pub(crate) fn unknown_variables_warning(
     root: &Command,
     running: &Command,
     is_node: bool,
 ) -> Option<String> {
-    let mut suggestions = flag_variables(running);
-    // Only servers, which all have a log level, are checked.
-    if !suggestions.iter().any(|name| name == "QUORATE_LOG_LEVEL") {
+    if !is_server(running) {
         return None;
     }
 
+    let mut suggestions = flag_variables(running);
+    suggestions.extend(VARIABLES_WITHOUT_FLAG.map(str::to_owned));
+    if is_node {
+        suggestions.extend(like_etcd::variables(running));
+    }
+    format_warning("Quorate", &unknown_variables(root), &suggestions)
+}
+
+/// Checks the variables of the `running` subcommand, if it is a server. It has parsed `matches`.
+///
+/// # Errors
+/// If one is a misspelling of a setting that selects the cluster or protects it.
+pub(crate) fn refuse_misspelled_variables(
+    root: &Command,
+    running: &Command,
+    matches: &ArgMatches,
+) -> Result<(), ValueError> {
+    if !is_server(running) {
+        return Ok(());
+    }
+
+    let mut unknown = unknown_variables(root);
+    // A name that is closer to a variable of another subcommand is meant for that one.
+    let mut known = flag_variables(running);
+    known.extend(root.get_subcommands().flat_map(flag_variables));
+
+    if running.get_name() == NODE {
+        let supported = like_etcd::variables(running);
+        let names = names_in_environment("ETCD_").into_iter();
+        // etcd starts despite unknown variables, and setups that run it may rely on that.
+        unknown.extend(names.filter(|name| !supported.contains(name) && !is_etcd()));
+        known.extend(supported);
+    }
+    settings::refuse_misspelled(running, matches, &unknown, &known)
+}
+
+/// The `QUORATE_…` variables that no subcommand of `root` reads. Those of other subcommands are
+/// accepted, because programs can share an env file.
+fn unknown_variables(root: &Command) -> Vec<String> {
     let supported: Vec<_> = root.get_subcommands().flat_map(flag_variables).collect();
     let mut unknown = names_in_environment("QUORATE_");
     unknown.retain(|name| {
@@ -54,12 +94,12 @@ pub(crate) fn unknown_variables_warning(
             && !VARIABLES_WITHOUT_FLAG.contains(&name.as_str())
             && !COMPOSE_VARIABLES.contains(&name.as_str())
     });
+    unknown
+}
 
-    suggestions.extend(VARIABLES_WITHOUT_FLAG.map(str::to_owned));
-    if is_node {
-        suggestions.extend(like_etcd::variables(running));
-    }
-    format_warning("Quorate", &unknown, &suggestions)
+/// All servers have a log level, and no other command has one.
+fn is_server(command: &Command) -> bool {
+    flag_variables(command).contains(&"QUORATE_LOG_LEVEL".to_owned())
 }
 
 /// Adds a warning about `ETCD_…` variables that have no effect.
@@ -85,14 +125,6 @@ pub(crate) fn check_etcd_variables(
     supported.extend(flag_variables(node));
     warnings.extend(format_warning("etcd", &unknown, &supported));
     Ok(())
-}
-
-/// The variables of a command's flags.
-fn flag_variables(command: &Command) -> Vec<String> {
-    let names = command
-        .get_arguments()
-        .filter_map(|arg| arg.get_env()?.to_str());
-    names.map(str::to_owned).collect()
 }
 
 fn format_warning(program: &str, unknown: &[String], suggestions: &[String]) -> Option<String> {

@@ -189,6 +189,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn options(&self) -> &Options {
+        &self.inner.dialer.options
+    }
+
     pub(crate) fn pool(&self) -> &EndpointPool {
         &self.inner.pool
     }

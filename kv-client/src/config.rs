@@ -9,7 +9,7 @@ use kv_tls::{
     internals::{AllowedCertificates, FlagNames},
 };
 
-use crate::Error;
+use crate::{Error, endpoint::Endpoint};
 
 /// Where to connect, and how long to wait.
 #[derive(Clone, Debug)]
@@ -91,6 +91,23 @@ impl Config {
             credentials: None,
             tls: Tls::default(),
         }
+    }
+
+    /// Whether certificates are configured although no endpoint would use them, because all begin
+    /// with `http://`. Passwords and data would then be sent in plain text.
+    #[must_use]
+    pub fn has_unused_certificates(&self) -> bool {
+        (self.tls.ca.is_some() || self.tls.cert.is_some()) && self.is_plain_text_only()
+    }
+
+    /// Whether there are endpoints, and all of them begin with `http://`.
+    #[must_use]
+    pub fn is_plain_text_only(&self) -> bool {
+        let is_plain_text = |endpoint: &String| {
+            Endpoint::parse(endpoint)
+                .is_ok_and(|endpoint| !endpoint.with_default_tls(true).is_tls())
+        };
+        !self.endpoints.is_empty() && self.endpoints.iter().all(is_plain_text)
     }
 }
 

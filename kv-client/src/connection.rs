@@ -61,7 +61,7 @@ pub struct Dialer {
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
     tls_by_default: bool,
-    options: Arc<Options>,
+    pub(crate) options: Arc<Options>,
     /// Replaces the network in a simulation.
     pub(crate) connector: Arc<OnceLock<Connector>>,
     /// The value of `X-Forwarded-For` in every request.

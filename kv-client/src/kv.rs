@@ -1,5 +1,6 @@
 //! The calls of etcd's KV service. Each call documents when it is retried.
 
+use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -12,9 +13,14 @@ impl Client {
     /// Reads keys, with all options of etcd's API; [`Client::keys`] is shorter. Retried on other
     /// endpoints until one responds.
     ///
+    /// With a sort target, the order defaults to ascending, and the limit applies after sorting.
+    ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
-    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+    pub async fn range(&self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
+        if !self.options().limits_before_sorting {
+            sort_before_limit(&mut request);
+        }
         let needs_leader = !request.serializable;
         self.read(&request, needs_leader).await
     }
@@ -43,7 +49,10 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::range`] or [`Client::put`].
-    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+    pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Error> {
+        if !self.options().limits_before_sorting {
+            sort_ranges_before_limit(&mut request);
+        }
         if is_read_only(&request) {
             let needs_leader = true;
             self.read(&request, needs_leader).await
@@ -59,6 +68,25 @@ impl Client {
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
         self.write(&request).await
+    }
+}
+
+/// Makes the order explicit. Without one, a server takes the first keys in key order, and sorts only
+/// those.
+fn sort_before_limit(range: &mut RangeRequest) {
+    let has_target = range.sort_target() != SortTarget::Key;
+    if range.limit > 0 && has_target && range.sort_order == i32::from(SortOrder::None) {
+        range.sort_order = SortOrder::Ascend.into();
+    }
+}
+
+fn sort_ranges_before_limit(txn: &mut TxnRequest) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut op.request {
+            Some(Op::RequestRange(range)) => sort_before_limit(range),
+            Some(Op::RequestTxn(nested)) => sort_ranges_before_limit(nested),
+            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => {}
+        }
     }
 }
 

@@ -23,6 +23,9 @@ pub struct Options {
     /// Set by commands that diagnose a cluster. They can log in even without a leader, but their
     /// token only permits reading the state of the cluster.
     pub is_for_diagnosis: bool,
+    /// Whether a range with a sort target but no order is sent unchanged, as etcdctl sends it. The
+    /// server then applies the limit before it sorts.
+    pub limits_before_sorting: bool,
 }
 
 impl Default for Options {
@@ -36,6 +39,7 @@ impl Default for Options {
             range_bytes_max: usize::MAX,
             token: None,
             is_for_diagnosis: false,
+            limits_before_sorting: false,
         }
     }
 }

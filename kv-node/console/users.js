@@ -207,7 +207,7 @@ function userActions(name, own, kinds) {
 function roleActions(name, own) {
   const grant = {
     title: `Permission for ${name}`,
-    explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key, for the range up to it.",
+    explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key and --range, for the range up to it. An empty KEY needs --yes.",
     line: quorate("role grant-permission", [name, "readwrite", "KEY"], "--prefix"),
     fields: [["kind", "Access", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "Scope", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "Range end (exclusive; leave empty for no limit)"]],
     call: ({ kind, which, key, end }) => {

@@ -118,7 +118,7 @@ async fn deleted_secrets_are_in_no_file_after_the_logs_are_erased() {
     assert!(any_file_matches(&log, PASSWORD_PATTERN));
 
     let partial = run("defrag --cluster").await;
-    partial.assert_failure(5, "hint: it has succeeded for 2 of 3 members");
+    partial.assert_failure(1, "hint: it has succeeded for 2 of 3 members");
 
     cluster.nodes[absent].start_or_restart();
     cluster.ready().await;

@@ -356,12 +356,8 @@ async fn range_hint_for_two_arguments_is_shown_only_on_a_terminal() {
     let cluster = Launcher::new(1).start().await;
     let url = cluster.urls().remove(0);
     let cli = Cli::new(&url, ANONYMOUS);
-    cli.run("role add readers");
 
-    for line in [
-        "get alan turing",
-        "role grant-permission readers read alan turing",
-    ] {
+    for line in ["get alan turing", "get alan turing --count-only"] {
         assert_eq!(cli.run_unchecked(line).stderr, b"");
 
         // util-linux's `script` runs a command in a pseudoterminal.
@@ -403,15 +399,11 @@ async fn accidental_range_and_parsed_time_are_reported_on_stderr() {
     }
 
     assert_eq!(stdout_and_stderr("del x1 x9 --range"), ["2\n", ""]);
-    // The unquoted key `names/by-name/alan turing` becomes a range with `grace` and `radia`. The
-    // pause for Ctrl-C is offered only on a terminal.
-    let [deleted, warning] = stdout_and_stderr("del names/by-name/alan turing");
-    assert_eq!(deleted, "2\n");
-    let range = r#"a range: 2 keys from "names/by-name/alan" up to "turing""#;
-    assert!(
-        warning.contains(range) && !warning.contains("Ctrl-C"),
-        "{warning}"
-    );
+    // The unquoted key `names/by-name/alan turing` would be a range with `grace` and `radia`.
+    let refused = cli.run_unchecked("del names/by-name/alan turing");
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(2), "{error}");
+    assert!(error.contains(r#"from "names/by-name/alan" up to "turing""#));
 
     let history = cli.history("names/ --prefix");
     let time = history[0]["time"].as_str().unwrap();

@@ -24,19 +24,15 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
     assert_eq!(run("quota set jobs/").status.code(), Some(2));
 
     // The columns are the prefix, bytes used, byte limit, keys used, key limit and rejected writes.
-    // The new quota has no limit on bytes, and the rejected put was sent only once.
-    let replaced = run("quota set jobs/ --keys 50,000");
-    let warning = replaced.stderr_text();
-    replaced.assert_success();
-    let listed = run("quota list -w simple").assert_success();
-    assert_eq!(listed, "jobs/, 127, none, 1, 50000, 1\n");
-
-    // The command in the warning restores the removed limit, and keeps the new one.
-    let (_, restore) = warning.split_once("to restore it: ").expect(&warning);
-    let mut shell = Command::new("sh");
-    shell.args(["-c", restore]).run().assert_success();
+    // The omitted limit on bytes stays, and the rejected put was sent only once.
+    run("quota set jobs/ --keys 50,000").assert_success();
     let listed = run("quota list -w simple").assert_success();
     assert_eq!(listed, "jobs/, 127, 100, 1, 50000, 1\n");
+
+    run("quota set jobs/ --bytes none").assert_success();
+    let listed = run("quota list -w simple").assert_success();
+    assert_eq!(listed, "jobs/, 127, none, 1, 50000, 1\n");
+    run("quota set jobs/ --keys none").assert_failure(2, "quota remove");
 
     run("quota remove jobs/").assert_success();
     run("quota remove jobs/").assert_failure(1, "no quota has");

@@ -1,11 +1,10 @@
 //! `user`, `role` and `auth`: users, roles and permissions.
 //!
-//! `Caller::Etcdctl` means that the program was started under the name `etcdctl`, which turns some
-//! warnings off.
+//! `Caller::Etcdctl` means that the program was started under the name `etcdctl`, which accepts
+//! empty passwords and unconfirmed ranges.
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
-use kv_process::errln;
 use kv_process::internals::{EscapeControls, escape_controls};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
@@ -18,7 +17,6 @@ use kv_proto::etcdserverpb::{
 use prost::Message;
 
 use super::{
-    all_keys::{is_all_keys, warn_of_empty_prefix},
     caller::Caller,
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
@@ -28,8 +26,8 @@ use super::{
     json::{self, Json},
     output::{new_table, print},
     password,
-    range_warning::print_range_note,
     ranges::key_bounds,
+    scope::{ScopeFlags, print_range_note},
     text,
     values::{bytes_parser, range_end_parser},
 };
@@ -75,6 +73,9 @@ pub enum UserCommand {
         /// Prompt for the password at the terminal; false reads it from standard input
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
         interactive: bool,
+        /// Accept an empty password from standard input; Quorate accepts no login with it
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Grant a role to a user
     GrantRole {
@@ -122,6 +123,9 @@ pub enum RoleCommand {
         /// The keys to which the permission applies.
         #[command(flatten)]
         keys: KeysArgs,
+        /// Confirms a range, or all keys.
+        #[command(flatten)]
+        scope: ScopeFlags,
     },
     /// Revoke a permission from a role
     RevokePermission {
@@ -205,13 +209,17 @@ impl Session {
     }
 
     /// An empty password locks the user out, and usually comes from a missing file or an unset
-    /// shell variable.
-    fn warn_of_empty_password(&self, user: &str, password: &str) {
-        if password.is_empty() && self.caller != Caller::Etcdctl {
-            errln!(
-                "warning: the password of {user:?} is empty; Quorate accepts no login with an empty password"
-            );
+    /// shell variable. `flag` confirms that the user is meant to have none.
+    fn refuse_empty_password(&self, password: &str, flag: &str) -> Result<(), Failure> {
+        if !password.is_empty() || self.caller == Caller::Etcdctl {
+            return Ok(());
         }
+        Err(Failure::usage(
+            "the new password is empty, so the user could not log in with it",
+            format!(
+                "nothing was changed; check for an unset variable or an empty file, or pass {flag} for a user that logs in with a certificate"
+            ),
+        ))
     }
 
     pub(super) async fn run_user_command(&self, command: &UserCommand) -> CommandResult {
@@ -240,13 +248,19 @@ impl Session {
                     name_list_formats(response.header.as_ref(), "users", "USER", &response.users);
                 self.show(formats.protobuf(&response))
             }
-            UserCommand::Passwd { user, interactive } => {
+            UserCommand::Passwd {
+                user,
+                interactive,
+                yes,
+            } => {
                 let request = AuthUserChangePasswordRequest {
                     password: read_new_password(&user, interactive)?,
                     name: user,
                     ..Default::default()
                 };
-                self.warn_of_empty_password(&request.name, &request.password);
+                if !yes {
+                    self.refuse_empty_password(&request.password, "--yes")?;
+                }
 
                 let response = self.client.user_change_password(request).await?;
                 self.show_confirmation(
@@ -287,7 +301,7 @@ impl Session {
             }
         };
         if !no_password {
-            self.warn_of_empty_password(&name, &password);
+            self.refuse_empty_password(&password, "--no-password")?;
         }
 
         let message = format!("User {name} created");
@@ -361,12 +375,15 @@ impl Session {
                 role,
                 permission,
                 keys,
+                scope,
             } => {
-                // Tells the user that two arguments form a range, in case that is a typing error.
-                print_range_note(&keys.key, keys.range_end.as_ref());
                 let (key, range_end) = keys.bounds();
-                if is_all_keys(&key, &range_end) && self.caller != Caller::Etcdctl {
-                    warn_of_empty_prefix("this permission");
+                let second_argument = keys.range_end.as_ref();
+                match self.caller {
+                    Caller::Etcdctl => print_range_note(&keys.key, second_argument),
+                    Caller::Shell | Caller::Prompt => {
+                        scope.check("grant access to", (&key, &range_end), second_argument)?
+                    }
                 }
 
                 let kind = match permission {

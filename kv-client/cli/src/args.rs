@@ -84,12 +84,6 @@ pub(crate) enum Action {
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
-        /// Delete up to RANGE_END without the warning and the pause
-        #[arg(long)]
-        range: bool,
-        /// Do not pause in a terminal
-        #[arg(long, short)]
-        yes: bool,
     },
     /// Run a transaction read from standard input
     #[command(after_help = TXN_HELP)]
@@ -259,14 +253,14 @@ the last command that failed.";
 
 pub(crate) const PUT_HELP: &str = "\
 A VALUE that begins with '-' goes after '--', as in `kv-client put KEY -- -1`. \
-To store the contents of a file, use `kv-client put KEY < FILE`.
+To store the contents of a file, use `kv-client put KEY < FILE`. Empty input is refused: to store an empty value, pass '' or --yes.
 
 Exit code 4 if the condition of --if-absent or --if-revision is false. `get KEY -w table` shows the revision of \
 the last change.";
 
 const DEL_HELP: &str = "\
-Prints the number of deleted keys. An empty KEY with --prefix or --from-key selects all keys: del then warns, and \
-in a terminal waits 4 seconds unless you pass --yes.";
+Prints the number of deleted keys. RANGE_END needs --range, because it could be the second word of a key that lacks \
+quotes. An empty KEY with --prefix or --from-key selects all keys, and needs --yes.";
 
 pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
 

@@ -4,14 +4,12 @@
 
 use std::io::{IsTerminal, Write};
 
-use kv_process::errln;
 use kv_proto::etcdserverpb::{
     CompactionRequest, RangeResponse, ResponseHeader, request_op::Request,
 };
 use kv_proto::internals::ErrorCode;
 
 use super::{
-    all_keys::{self, deletes_all_keys, is_all_keys},
     caller::Caller,
     exit::{Exit, Failure, rejection_code},
     fields,
@@ -23,17 +21,11 @@ use super::{
     lines,
     output::{self, RangeView, print},
     permissions::RequiredPermissions,
-    range_warning::{
-        count_and_warn_about_range, count_keys, pause_for_cancel, print_range_note,
-        warn_about_txn_ranges,
-    },
+    scope::print_range_note,
     script, text,
     undo_hint::print_undo_hint,
 };
-use kv_client::{
-    Client, Config, Error,
-    internals::{ZERO_KEY, range_streamed},
-};
+use kv_client::{Client, Config, Error, internals::range_streamed};
 
 /// The exit code of a command, or why it failed.
 pub(super) type CommandResult = Result<Exit, Failure>;
@@ -183,29 +175,13 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    /// Runs `del`. `is_range_intended` is `--range`, which skips the warning about a second
-    /// argument. `is_confirmed` is `--yes`, which skips only the pause after a warning.
-    pub(super) async fn del(
-        &self,
-        args: &DelArgs,
-        is_range_intended: bool,
-        is_confirmed: bool,
-    ) -> CommandResult {
-        // Under the name `etcdctl`, all keys are deleted without a warning, as etcdctl does.
-        let request = args.request();
-        let should_warn_all_keys =
-            is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
-        let should_warn_range = args.has_range_end() && !is_range_intended;
-        if should_warn_all_keys {
-            let key_count = count_keys(&self.client, &request).await;
-            all_keys::warn_of_deletion(key_count);
-            if !is_confirmed {
-                pause_for_cancel().await;
-            }
-        } else if should_warn_range {
-            count_and_warn_about_range(&self.client, &request, is_confirmed).await;
+    pub(super) async fn del(&self, args: &DelArgs) -> CommandResult {
+        match self.caller {
+            Caller::Etcdctl => print_range_note(&args.key, args.range_end.as_ref()),
+            Caller::Shell | Caller::Prompt => args.check_scope()?,
         }
 
+        let request = args.request();
         let response = self.client.delete_range(request.clone()).await?;
         let formats = OutputFormats::new(
             || json::del(&response),
@@ -219,11 +195,7 @@ impl Session {
             formats
         });
 
-        // A terminal always gets the undo command. A script gets it only after a warning, and never
-        // under the name `etcdctl`.
-        let may_be_accident =
-            should_warn_all_keys || (should_warn_range && self.caller != Caller::Etcdctl);
-        if response.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
+        if response.deleted > 0 && std::io::stderr().is_terminal() {
             self.print_undo_hint(response.header.as_ref(), &request.key, &request.range_end)
                 .await;
         }
@@ -243,29 +215,18 @@ impl Session {
             script::read(&mut *input, prompt).map_err(|error| usage_error(error.to_string()))?;
 
         if script.is_input_empty {
-            // etcdctl fails on empty input.
-            if self.caller == Caller::Etcdctl {
-                return Err(usage_error("standard input is empty".to_owned()));
-            }
-            errln!("warning: standard input is empty, so the transaction does nothing");
+            return Err(usage_error("standard input is empty".to_owned()));
+        }
+        if let Some(failure) = &script.unconfirmed_deletion
+            && self.caller != Caller::Etcdctl
+        {
+            return Err(failure.clone());
         }
         Ok(script)
     }
 
     pub(super) async fn txn(&self, args: TxnArgs) -> CommandResult {
         let script = self.read_txn(args)?;
-
-        // These are deletions with a second argument, which may not be meant as the end of a range.
-        warn_about_txn_ranges(&script.implicit_ranges).await;
-        let may_delete_all =
-            deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
-        let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
-        if should_warn_all_keys {
-            // The keys are not counted, so that the transaction stays a single request.
-            let key_count = None;
-            all_keys::warn_of_deletion(key_count);
-            pause_for_cancel().await;
-        }
 
         let required_permissions =
             RequiredPermissions::for_request(&Request::RequestTxn(script.request.clone()));
@@ -277,11 +238,6 @@ impl Session {
             }
             response => response?,
         };
-        if should_warn_all_keys && all_keys::has_deleted_keys(&response) {
-            // The range with `ZERO_KEY` as both bounds contains all keys.
-            self.print_undo_hint(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
-                .await;
-        }
 
         // A `RangeView` holds the flags, such as `--keys-only`, that affect how the response to one
         // operation is printed.

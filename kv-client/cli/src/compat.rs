@@ -55,9 +55,9 @@ macro_rules! define_conversions {
 define_conversions! {
     [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
     [Put(args)]
-        = [Put { args, extra: PutExtra { ttl_s: None, file: None, if_absent: false, if_revision: None } }]
+        = [Put { args, extra: PutExtra { ttl_s: None, file: None, if_absent: false, if_revision: None, yes: false } }]
     [Ls(args)] = [Ls(args)]
-    [Del(args)] = [Del { args, dry_run: false, range: false, yes: false }]
+    [Del(args)] = [Del { args, dry_run: false }]
     [Txn(args)] = [Txn(args)]
     [Compact(CompactArgs { revision, physical })]
         = [Compact { revision: When::Revision(revision), physical }]

@@ -16,6 +16,11 @@ use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
 impl Cli {
     /// Runs the command like [`Cli::run`], but with the behavior of etcdctl.
     pub async fn run_as_etcdctl(mut self) -> ExitCode {
+        self.global.transport.is_etcdctl = true;
+        if let Some(Action::Snapshot(action)) = &mut self.action {
+            action.use_etcdctl_defaults();
+        }
+
         // These commands default to a table, where etcdctl prints lines.
         if let Some(
             Action::Member(MemberAction {

@@ -38,7 +38,7 @@ macro_rules! exit_codes {
 exit_codes! {
     /// Done.
     Ok = 0,
-    /// The server rejected the request, or any other error.
+    /// The server rejected the request, the command was only partly executed, or any other error.
     Other = 1,
     /// The command line or the text of a transaction is invalid. Nothing was sent.
     Usage = 2,
@@ -51,7 +51,7 @@ exit_codes! {
     NoQuorum = 5,
     /// A read or a login timed out. Nothing was changed.
     Timeout = 6,
-    /// A write got no response. It may or may not have been executed.
+    /// A write got no response. It may have been executed, or may still be.
     OutcomeUnknown = 7,
 }
 
@@ -82,21 +82,37 @@ impl Failure {
         }
     }
 
-    /// The failure of a command that sends a request for each of `total` `items`, of which
-    /// `succeeded` were executed. The usual hint for a missing quorum says that nothing was.
-    pub(crate) fn after_steps(
-        error: Error,
-        succeeded: usize,
-        total: usize,
-        items: &str,
-    ) -> Failure {
-        let mut failure = Failure::from(error);
-        if failure.exit == Exit::NoQuorum && succeeded > 0 {
-            failure.hint = format!(
-                "it has succeeded for {succeeded} of {total} {items}; correct what the status command shows, and run it again"
-            );
+    /// The failure of a command that has already made some of its changes, as `progress` says. The
+    /// usual exit codes and hints say that nothing was executed.
+    pub(crate) fn after_progress(self, progress: &str) -> Failure {
+        match self.exit {
+            Exit::NoQuorum | Exit::Timeout => Failure {
+                exit: Exit::Other,
+                hint: format!(
+                    "{progress}; correct what the status command shows, and run the command again"
+                ),
+                ..self
+            },
+            _ => Failure {
+                message: format!("{}; {progress}", self.message),
+                hint: self
+                    .hint
+                    .trim_start_matches("nothing was changed; ")
+                    .to_owned(),
+                ..self
+            },
         }
-        failure
+    }
+
+    /// The failure of a command that sends a request for each of `total` `items`, of which
+    /// `succeeded` were executed.
+    pub(crate) fn after_steps(self, succeeded: usize, total: usize, items: &str) -> Failure {
+        if succeeded == 0 {
+            return self;
+        }
+        self.after_progress(&format!(
+            "it has succeeded for {succeeded} of {total} {items}"
+        ))
     }
 
     /// The server's error that has caused the failure, if it is a known one.
@@ -174,7 +190,7 @@ impl From<Error> for Failure {
             Error::OutcomeUnknown { .. } => Failure::new(
                 Exit::OutcomeUnknown,
                 format!("outcome unknown: {description}"),
-                "it may or may not have been executed; check the current state before you try again. On a slow link, --command-timeout allows more time",
+                "it may have been executed, or may still be, even after a later write. It is safe to repeat if it had a condition (--if-revision, --if-absent, or a compare of txn), or if a second, late execution does no harm. On a slow link, --command-timeout allows more time",
             ),
             Error::Compacted { .. } => Failure::new(
                 Exit::Other,

@@ -23,15 +23,15 @@ See --help for details, and for the output formats.";
 pub(super) const EXIT_CODES: &str = "\
 Exit codes:
   0  done
-  1  the server rejected the request, or any other error
+  1  the server rejected the request, it was partly done, or any other error
   2  invalid command line, or invalid text of a transaction; nothing was sent
   3  get: the key does not exist; lease: the lease does not exist
   4  txn: a compare was false, so the failure requests were run;
      conditional put, edit: the key was not as expected; nothing was written
   5  no endpoint reachable or no leader; nothing was executed
   6  a read or a login timed out; nothing was changed
-  7  a write got no response: it may or may not have been executed.
-     Check the current state before you try again";
+  7  a write got no response: it may have been executed, or may still be.
+     Repeat it only with a condition, or if a second execution does no harm";
 
 /// The output formats.
 const OUTPUT_FORMATS: &str = r#"Output:

@@ -121,8 +121,12 @@ fn client_arguments(command: &str) -> Option<&str> {
     command_table::is_in_remedies(subcommand).then_some(arguments)
 }
 
-/// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it.
+/// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it. Also
+/// `None` if `ETCDCTL_DISCOVERY_SRV` selects the endpoints, because the flag would conflict with it.
 fn endpoints_flag(global: &Global) -> Option<String> {
+    if env::var_os("ETCDCTL_DISCOVERY_SRV").is_some_and(|domain| !domain.is_empty()) {
+        return None;
+    }
     let is_default =
         global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
     (!is_default).then(|| format!("--endpoints={}", shell_quote(global.endpoints.join(","))))
@@ -141,6 +145,9 @@ fn tls_flags(global: &Global) -> Vec<String> {
         }
     }
 
+    if global.config().has_unused_certificates() {
+        flags.push("--insecure-transport".to_owned());
+    }
     if tls.insecure_skip_tls_verify {
         flags.push("--insecure-skip-tls-verify".to_owned());
     }

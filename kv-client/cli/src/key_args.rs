@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::ValueEnum;
 
+use super::scope::ScopeFlags;
 use super::values::{bytes_parser, parse_lease, parse_non_negative, parse_ttl, range_end_parser};
 
 /// The revision that comparisons see for a key that does not exist.
@@ -146,7 +147,7 @@ pub struct RangeArgs {
     /// Read the state at this revision; 0 for the current one
     #[arg(long, default_value_t = 0, value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub rev: i64,
-    /// Order of the keys
+    /// Order of the keys [default: ASCEND]
     #[arg(long, ignore_case = true)]
     pub order: Option<Order>,
     /// Field to sort by
@@ -244,6 +245,9 @@ pub(crate) struct PutExtra {
     /// Write only if the key last changed at REV; 0 means absent
     #[arg(long, value_name = "REV", value_parser = parse_non_negative, allow_negative_numbers = true)]
     pub(crate) if_revision: Option<i64>,
+    /// Store an empty value if the file or standard input is empty
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 impl PutExtra {
@@ -272,6 +276,9 @@ pub struct DelArgs {
     /// Also print the deleted keys and values
     #[arg(long)]
     pub prev_kv: bool,
+    /// Confirms a range, or all keys.
+    #[command(flatten)]
+    pub scope: ScopeFlags,
 }
 
 /// Arguments of `txn`.

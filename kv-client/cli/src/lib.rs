@@ -8,7 +8,6 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod accounts;
-mod all_keys;
 mod archive;
 mod args;
 mod autopilot;
@@ -36,6 +35,7 @@ mod help;
 mod hint_command;
 mod hints;
 mod history;
+mod ignored_settings;
 mod interrupts;
 mod json;
 mod key_args;
@@ -54,12 +54,12 @@ mod permissions;
 mod program;
 mod put;
 mod quota;
-mod range_warning;
 mod ranges;
 mod recover;
 mod repl;
 mod rewrite;
 mod run;
+mod scope;
 mod script;
 mod snapshot;
 mod standby;
@@ -103,6 +103,7 @@ pub use migrate::MigrateArgs;
 pub(crate) use output::{new_table, print};
 pub use recover::RecoverArgs;
 pub use run::print_completion;
+pub use scope::ScopeFlags;
 pub use snapshot::SnapshotCommand;
 pub use tls::TlsArgs;
 pub use top::TopArgs;
@@ -119,6 +120,7 @@ pub mod internals {
     pub use crate::help::{
         completion::completion, concise::with_concise_help, suggestions::with_safe_suggestions,
     };
+    pub use crate::ignored_settings::{flag_variables, refuse_ignored_settings};
     pub use crate::lease::prune::run_lease_prune;
     pub use crate::threads::few_worker_threads;
     pub use crate::unoptimized::BUILD_WARNING;

@@ -13,7 +13,8 @@ fn main() -> ExitCode {
         Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
             // If the invalid command was a `snapshot restore`, mark its data directory as
             // unfinished, so that a script cannot start a node there without the data.
-            Cli::mark_rejected_restore(&arguments);
+            let is_etcdctl = false;
+            Cli::mark_rejected_restore(&arguments, is_etcdctl);
             error.exit()
         });
 

@@ -30,7 +30,9 @@ use kv_client::Error;
 pub(super) const DEFRAG_HELP: &str = "\
 Defragments members one after another: those at --endpoints, or all with --cluster or if an endpoint is a load \
 balancer. Each can take up to --command-timeout. Quorate's members continue to serve requests meanwhile; etcd's do \
-not.";
+not.
+
+Exit code 1 if only some members were defragmented, and 7 if one has not finished in time.";
 
 /// How many times an endpoint is asked for its member ID, to detect a load balancer. A balancer
 /// distributes requests in turn, but requests of other clients come in between.
@@ -452,7 +454,7 @@ impl Session {
         let endpoints = self.select_endpoints(EndpointArgs { cluster }).await?;
         let endpoint_count = endpoints.len();
         let mut finished_count = 0;
-        let mut last_error = None;
+        let mut failures = Vec::new();
         for endpoint in endpoints {
             let result = if erase_log {
                 kv_client::internals::defragment_and_erase_log(&self.client, &endpoint).await
@@ -474,24 +476,18 @@ impl Session {
                         EscapeControls(endpoint),
                         EscapeControls(&error)
                     );
-                    last_error = Some(error);
+                    failures.push(defrag_failure(error));
                 }
             }
         }
 
-        match last_error {
+        // An unknown outcome must not be hidden by a member that certainly did nothing.
+        let failure = failures
+            .into_iter()
+            .max_by_key(|failure| failure.exit == Exit::OutcomeUnknown);
+        match failure {
             None => Ok(Exit::Ok),
-            Some(Error::Timeout { message }) => Err(Failure::new(
-                Exit::Timeout,
-                message,
-                "the member may still be defragmenting; allow more time with --command-timeout",
-            )),
-            Some(error) => Err(Failure::after_steps(
-                error,
-                finished_count,
-                endpoint_count,
-                "members",
-            )),
+            Some(failure) => Err(failure.after_steps(finished_count, endpoint_count, "members")),
         }
     }
 
@@ -547,7 +543,7 @@ impl Session {
                     let request =
                         alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
                     let disarmed = self.client.alarm(request).await.map_err(|error| {
-                        Failure::after_steps(error, index, alarm_count, "alarms")
+                        Failure::from(error).after_steps(index, alarm_count, "alarms")
                     })?;
                     response.alarms.extend(disarmed.alarms);
                 }
@@ -564,6 +560,18 @@ impl Session {
             .fields(|| fields::alarms(&response))
             .protobuf(&response),
         )
+    }
+}
+
+/// The client reports a slow defragmentation as a timeout, but the member does not stop it.
+fn defrag_failure(error: Error) -> Failure {
+    match error {
+        Error::Timeout { message } => Failure::new(
+            Exit::OutcomeUnknown,
+            message,
+            "the member may still be defragmenting; allow more time with --command-timeout",
+        ),
+        error => error.into(),
     }
 }
 

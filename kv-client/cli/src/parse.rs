@@ -2,11 +2,15 @@
 
 use std::{any::TypeId, ffi::OsString, path::PathBuf};
 
-use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
+use clap::{Arg, ArgMatches, Args, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
 use super::help::{concise::with_concise_help, suggestions::with_safe_suggestions};
-use super::{args::Cli, groups::with_grouped_help, program::CLIENT_PROGRAM, snapshot::rejected};
+use super::ignored_settings::{
+    misspelled_variable_warnings, refuse_ignored_settings, uses_endpoints,
+};
+use super::program::{CLIENT_PROGRAM, ETCDCTL};
+use super::{args::Cli, global::Global, groups::with_grouped_help, snapshot::rejected};
 
 impl Cli {
     /// Parses `arguments`, the first of which is the program. `program` is its name in help texts,
@@ -17,17 +21,30 @@ impl Cli {
     pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
         let parser = Cli::parser(program).version(version.to_owned());
         let with_help = |parser| with_concise_help(with_grouped_help(parser));
-        Cli::from_arg_matches(&parse_with_lazy_help(parser, with_help, arguments)?)
+        let matches = parse_with_lazy_help(parser, with_help, arguments)?;
+        let cli = Cli::from_arg_matches(&matches)?;
+
+        let flags = global_flags();
+        if program != ETCDCTL && uses_endpoints(cli.action.as_ref()) {
+            refuse_ignored_settings(&flags, &matches)?;
+        }
+        print_warnings(&misspelled_variable_warnings(&flags));
+        Ok(cli)
     }
 
     /// For `arguments` that [`Cli::read`] has rejected: if they are a `snapshot restore`, marks
     /// its data directory as unfinished, so that no node starts an empty cluster there.
-    pub fn mark_rejected_restore(arguments: &[OsString]) {
+    pub fn mark_rejected_restore(arguments: &[OsString], is_etcdctl: bool) {
         let parser = rejected::make_lenient(Cli::parser(CLIENT_PROGRAM));
         if let Ok(matches) = parse_in_either_order(&parser, arguments, &mut Vec::new()) {
-            rejected::mark_restore_target(&matches);
+            rejected::mark_restore_target(&matches, is_etcdctl);
         }
     }
+}
+
+/// A command with only the global flags, which is far quicker to build than the whole parser.
+fn global_flags() -> clap::Command {
+    Global::augment_args(clap::Command::new(CLIENT_PROGRAM))
 }
 
 /// Like [`parse_with_warnings`]. `with_help` renders parts of the help, which would slow down every
@@ -37,7 +54,7 @@ fn parse_with_lazy_help(
     with_help: impl FnOnce(clap::Command) -> clap::Command,
     arguments: &[OsString],
 ) -> Result<ArgMatches, clap::Error> {
-    let mut warnings = misspelled_variable_warnings();
+    let mut warnings = Vec::new();
     let Ok(matches) = parse_in_either_order(&parser, arguments, &mut warnings) else {
         return parse_with_warnings(&with_help(parser), arguments);
     };
@@ -57,7 +74,7 @@ pub(super) fn parse_with_warnings(
     parser: &clap::Command,
     arguments: &[OsString],
 ) -> Result<ArgMatches, clap::Error> {
-    let mut warnings = misspelled_variable_warnings();
+    let mut warnings = Vec::new();
     let matches = parse_in_either_order(parser, arguments, &mut warnings);
     print_warnings(&warnings);
 
@@ -100,34 +117,6 @@ fn should_trim_value(arg: &Arg) -> bool {
     arg.get_env().is_some()
         || arg.get_value_delimiter().is_some()
         || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
-}
-
-/// Warnings about `ETCDCTL_` variables whose names resemble a supported one that is not set. Other
-/// unknown variables, such as `ETCDCTL_API`, are meant for etcdctl.
-fn misspelled_variable_warnings() -> Vec<String> {
-    let defined_names = settings::variable_names("ETCDCTL_");
-    if defined_names.is_empty() {
-        return Vec::new();
-    }
-
-    let command = Cli::command();
-    let supported_names = command
-        .get_arguments()
-        .filter_map(|arg| arg.get_env()?.to_str());
-    let supported_names: Vec<_> = supported_names.map(str::to_owned).collect();
-
-    let mut warnings = Vec::new();
-    for name in &defined_names {
-        if let Some(intended) = settings::similar_variable(name, &supported_names)
-            && !defined_names.iter().any(|name| name == intended)
-        {
-            warnings.push(format!(
-                "{} has no effect (did you mean {intended}?)",
-                name.escape_debug()
-            ));
-        }
-    }
-    warnings
 }
 
 /// The command line with `snapshot restore` at its beginning, if it has these words later.

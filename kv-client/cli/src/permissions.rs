@@ -11,7 +11,7 @@ use kv_proto::{
     },
 };
 
-use super::{hint_command::key_arguments, text};
+use super::{hint_command::key_arguments, scope::is_all_keys, text};
 
 /// Number of permissions that a hint names.
 const LISTED_PERMISSIONS_MAX: usize = 3;
@@ -209,7 +209,13 @@ impl KeyAccess {
         if keys.contains('\n') {
             keys = "KEYS".to_owned();
         }
-        format!("{} {keys}", self.access_name())
+        let confirmation = match &self.range_end[..] {
+            end if is_all_keys(&self.key, end) => " --yes",
+            [] | ZERO_KEY => "",
+            end if end == prefix_end(&self.key) => "",
+            _ => " --range",
+        };
+        format!("{}{confirmation} {keys}", self.access_name())
     }
 }
 
@@ -226,9 +232,14 @@ mod tests {
         for (key, end, keys, arguments) in [
             ("a/b", "", r#"the key "a/b""#, "a/b"),
             ("a/", "a0", r#"the prefix "a/""#, "a/ --prefix"),
-            ("\0", "\0", "all keys", "'' --prefix"),
+            ("\0", "\0", "all keys", "--yes '' --prefix"),
             ("a", "\0", r#"all keys from "a" on"#, "a --from-key"),
-            ("$(a)", "c", r#"the keys from "$(a)" up to "c""#, "'$(a)' c"),
+            (
+                "$(a)",
+                "c",
+                r#"the keys from "$(a)" up to "c""#,
+                "--range '$(a)' c",
+            ),
             ("-a", "-b", r#"the prefix "-a""#, "--prefix -- -a"),
         ] {
             let expected = format!(

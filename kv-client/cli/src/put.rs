@@ -3,7 +3,6 @@
 mod value;
 
 use kv_client::{Client, Error, internals::grant_implicit_lease};
-use kv_process::errln;
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::{
     Compare, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, request_op::Request,
@@ -13,7 +12,6 @@ use kv_proto::mvccpb::KeyValue;
 
 use self::value::ValueSource;
 use crate::{
-    caller::Caller,
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
     fields,
@@ -36,31 +34,18 @@ impl Session {
     pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> CommandResult {
         let source = ValueSource::from_args(args, extra);
         let value = source.read().await?;
-        let is_input_empty = value.is_empty() && !matches!(source, ValueSource::Argument(_));
-        // etcdctl fails on empty standard input, and scripts that were written for it rely on that.
-        if is_input_empty && matches!(source, ValueSource::Stdin) && self.caller == Caller::Etcdctl
-        {
+        // Empty input usually comes from a failed command or a truncated file.
+        if value.is_empty() && !extra.yes && !matches!(source, ValueSource::Argument(_)) {
             return Err(Failure::usage(
-                "put has no value, and standard input is empty",
-                "nothing was sent; to store an empty value, pass '' as the value",
+                format!("put has no value, because {source} is empty"),
+                "nothing was sent; to store an empty value, pass '' as the value, or add --yes",
             ));
         }
 
         let response = Box::pin(self.send_put(args.request(value), extra)).await;
         // If the lease is not found, the user may have given its ID in decimal, not hexadecimal.
         let response = self.add_decimal_lease_id_hint(args.lease, response).await?;
-        let outcome = self.show_put(&response, args.prev_kv);
-
-        if is_input_empty {
-            errln!(
-                "warning: {source} is empty, so {} now has an empty value",
-                quoted(&args.key)
-            );
-            let range_end = b"";
-            self.print_undo_hint(response.header.as_ref(), &args.key, range_end)
-                .await;
-        }
-        outcome
+        self.show_put(&response, args.prev_kv)
     }
 
     async fn send_put(

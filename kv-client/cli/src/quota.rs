@@ -23,18 +23,18 @@ use super::{
 /// The subcommands of `quota`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Add a quota, or replace both of its limits
+    /// Add a quota, or change its limits
     #[command(after_help = SET_HELP)]
     #[command(group = ArgGroup::new("limits").required(true).multiple(true))]
     Set {
         /// The prefix of the keys, such as jobs/
         prefix: String,
-        /// Maximum size including history, such as 100MiB or 1.5GB; unlimited if omitted
-        #[arg(long, group = "limits", value_name = "SIZE", value_parser = size::parse)]
-        bytes: Option<u64>,
-        /// Maximum number of keys; unlimited if omitted
+        /// Maximum size including history, such as 100MiB or 1.5GB; none removes the limit
+        #[arg(long, group = "limits", value_name = "SIZE", value_parser = parse_size)]
+        bytes: Option<Limit>,
+        /// Maximum number of keys; none removes the limit
         #[arg(long, group = "limits", value_name = "COUNT", value_parser = parse_count)]
-        keys: Option<u64>,
+        keys: Option<Limit>,
     },
     /// List the quotas of the prefixes that you can read, with their usage
     List,
@@ -46,14 +46,29 @@ pub(crate) enum QuotaCommand {
 }
 
 const SET_HELP: &str = "\
-A limit that you omit is removed, and a limit of 0 allows nothing. Lowering a limit deletes no keys. \
+A limit that you omit stays as it is, and a limit of 0 allows nothing. Lowering a limit deletes no keys. \
 Overwritten and deleted values count until the cluster's history is compacted. Quotas cannot be \
 nested. Their prefixes and usage appear in /metrics, which needs no login.";
 
 const NO_LIMIT: &str = "none";
 
-fn parse_count(text: &str) -> Result<u64, String> {
-    parse_non_negative(text).map(i64::unsigned_abs)
+/// The value of `--bytes` or `--keys`; `None` for no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit(Option<u64>);
+
+fn parse_size(text: &str) -> Result<Limit, String> {
+    parse_limit(text, size::parse)
+}
+
+fn parse_count(text: &str) -> Result<Limit, String> {
+    parse_limit(text, |text| parse_non_negative(text).map(i64::unsigned_abs))
+}
+
+fn parse_limit(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+    if text.eq_ignore_ascii_case(NO_LIMIT) {
+        return Ok(Limit(None));
+    }
+    parse(text).map(|max| Limit(Some(max)))
 }
 
 impl Session {
@@ -64,15 +79,8 @@ impl Session {
                 bytes,
                 keys,
             } => {
-                let limits = QuotaLimits {
-                    bytes_max: *bytes,
-                    keys_max: *keys,
-                };
-                let previous = self.read_quota_if_limit_omitted(prefix, limits).await?;
+                let limits = self.complete_limits(prefix, *bytes, *keys).await?;
                 let quota = set_quota(&self.client, prefix, limits).await?;
-                if let Some(previous) = previous {
-                    self.warn_of_removed_limit(&previous, limits);
-                }
                 warn_if_full(&quota);
                 self.show_quotas(&json!(quota), &[quota])
             }
@@ -94,39 +102,30 @@ impl Session {
         }
     }
 
-    /// The current quota of the prefix. Reads nothing if `limits` cannot remove a limit.
-    async fn read_quota_if_limit_omitted(
+    /// Replaces an omitted limit with the current one. Nodes before 0.2.0 would remove it.
+    async fn complete_limits(
         &self,
         prefix: &str,
-        limits: QuotaLimits,
-    ) -> Result<Option<QuotaEntry>, Failure> {
-        if limits.bytes_max.is_some() && limits.keys_max.is_some() {
-            return Ok(None);
+        bytes: Option<Limit>,
+        keys: Option<Limit>,
+    ) -> Result<QuotaLimits, Failure> {
+        let quotas = match (bytes, keys) {
+            (Some(_), Some(_)) => Vec::new(),
+            _ => list_quotas(&self.client).await?.quotas,
+        };
+        let current = quotas.iter().find(|quota| quota.prefix == prefix);
+
+        let limits = QuotaLimits {
+            bytes_max: bytes.map_or_else(|| current?.bytes_max, |limit| limit.0),
+            keys_max: keys.map_or_else(|| current?.keys_max, |limit| limit.0),
+        };
+        if limits.bytes_max.is_none() && limits.keys_max.is_none() {
+            return Err(Failure::usage(
+                "the quota would have no limit",
+                "nothing was changed; to remove the quota, use `quota remove`",
+            ));
         }
-
-        let list = list_quotas(&self.client).await?;
-        Ok(list.quotas.into_iter().find(|quota| quota.prefix == prefix))
-    }
-
-    /// Prints the command that restores an omitted limit, and keeps the new one.
-    fn warn_of_removed_limit(&self, previous: &QuotaEntry, limits: QuotaLimits) {
-        let bytes = limits.bytes_max.or(previous.bytes_max);
-        let keys = limits.keys_max.or(previous.keys_max);
-        let (Some(bytes), Some(keys)) = (bytes, keys) else {
-            return;
-        };
-
-        let omitted = if limits.bytes_max.is_none() {
-            "--bytes"
-        } else {
-            "--keys"
-        };
-        let words = format!("quota set --bytes {bytes} --keys {keys}");
-        let prefix = previous.prefix.as_bytes();
-        let command = self.hint_builder().key_command(&words, prefix);
-        errln!(
-            "warning: {omitted} was omitted, so that limit is removed; to restore it: {command}"
-        );
+        Ok(limits)
     }
 
     fn show_quotas(&self, json: &Value, quotas: &[QuotaEntry]) -> CommandResult {

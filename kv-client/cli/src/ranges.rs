@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
+use super::exit::Failure;
 use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, RevisionArgs, SortBy};
 use kv_client::{internals::ZERO_KEY, prefix_end};
 
@@ -102,9 +103,11 @@ impl RevisionArgs {
 }
 
 impl DelArgs {
-    /// Whether a second argument makes this a range.
-    pub(crate) fn has_range_end(&self) -> bool {
-        self.range_end.as_ref().is_some_and(|end| !end.is_empty())
+    /// Fails if the keys are probably not those that the user means.
+    pub(crate) fn check_scope(&self) -> Result<(), Failure> {
+        let DeleteRangeRequest { key, range_end, .. } = self.request();
+        self.scope
+            .check("delete", (&key, &range_end), self.range_end.as_ref())
     }
 
     /// The request to send.

@@ -26,6 +26,7 @@ use super::{
     global::{Global, WriteOut},
     help::completion::completion,
     hint_command::HintCommandBuilder,
+    ignored_settings::uses_endpoints,
     lease::{LeaseAction, LeaseCommand},
     members::MemberCommand,
     migrate,
@@ -145,7 +146,6 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
         Action::Del {
             args,
             dry_run: false,
-            ..
         } => RequiredPermissions::for_request(&Request::RequestDeleteRange(args.request())),
         Action::Watch(RevOrTime { args, .. }) => {
             let (key, range_end) = key_bounds(
@@ -171,7 +171,6 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
         Action::Del {
             args,
             dry_run: true,
-            ..
         } => {
             let delete = args.request();
             RequiredPermissions::for_keys(Type::Readwrite, delete.key, delete.range_end)
@@ -207,6 +206,7 @@ impl Global {
     pub async fn client(&mut self) -> Result<Client, Exit> {
         self.resolve()
             .await
+            .and_then(|()| self.refuse_unused_tls())
             .map_err(|failure| print_failure(self, failure))?;
         self.client_at_endpoints()
     }
@@ -230,7 +230,7 @@ fn print_failure(global: &Global, mut failure: Failure) -> Exit {
     // Some hints suggest a serializable read. With `--user`, that needs a login, which fails
     // without a majority too.
     if failure.exit == Exit::NoQuorum && failure.is_quorum_error() && global.user.is_some() {
-        failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
+        failure.hint += "; without a majority, --user can only see the status: restore the majority, or read keys with a user certificate (--cert)";
     }
     if failure.error_code() == Some(ErrorCode::AuthenticationFailed)
         && let Some(credentials) = global.config().credentials
@@ -248,6 +248,10 @@ fn print_failure(global: &Global, mut failure: Failure) -> Exit {
 async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> CommandResult {
     if let Some(command) = command {
         check_output_format(global.write_out, command)?;
+    }
+    // The TLS flags of `migrate` may be for its source alone.
+    if uses_endpoints(command) && !matches!(command, Some(Action::Migrate(_))) {
+        global.refuse_unused_tls()?;
     }
 
     match command {
@@ -311,14 +315,11 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
         Action::Del {
             args,
             dry_run: true,
-            ..
         } => session.preview_del(args).await,
         Action::Del {
             args,
             dry_run: false,
-            range,
-            yes,
-        } => session.del(args, *range, *yes).await,
+        } => session.del(args).await,
         Action::Txn(args) => session.txn(*args).await,
         Action::Compact { revision, physical } => {
             session

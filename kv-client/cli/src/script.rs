@@ -9,9 +9,10 @@ mod request;
 
 use std::io::{self, Write};
 
-use kv_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use kv_proto::etcdserverpb::TxnRequest;
 
 use super::{
+    exit::Failure,
     lines::{INPUT_BYTES_MAX, LineSource},
     output::RangeView,
     words::{self, WordError},
@@ -30,9 +31,8 @@ pub(super) struct TxnScript {
     /// The output options, such as `--keys-only`, of each request in the branch.
     pub(super) success_views: Vec<RangeView>,
     pub(super) failure_views: Vec<RangeView>,
-    /// The deletions of both branches that have a range end, but not `--range`.
-    /// That flag confirms that a range is intended, so these cause a warning.
-    pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
+    /// The refusal of the first `del` that lacks the `--range` or `--yes` that its keys need.
+    pub(super) unconfirmed_deletion: Option<Failure>,
     /// Whether the input had no line at all, not even an empty one.
     pub(super) is_input_empty: bool,
 }
@@ -151,7 +151,7 @@ pub(super) fn read(
     }
     input.expect_end()?;
 
-    script.implicit_ranges = request_parser.implicit_ranges;
+    script.unconfirmed_deletion = request_parser.unconfirmed_deletion;
     script.is_input_empty = !input.has_lines;
     Ok(script)
 }

@@ -21,11 +21,14 @@ const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(6);
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct TransportArgs {
     /// If false, use TLS by default
-    #[arg(long_help = "If false, endpoints without a scheme use TLS [default: true]")]
+    #[arg(
+        long_help = "If false, endpoints without a scheme use TLS. If true, http:// endpoints are \
+        accepted although certificates are set"
+    )]
     #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
     #[arg(env = "ETCDCTL_INSECURE_TRANSPORT", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    insecure_transport: Option<bool>,
+    pub(crate) insecure_transport: Option<bool>,
     /// Ping a server that is silent for this long
     #[arg(
         long_help = "Ping a server that is silent for this long during a request, at least 6s; 0 \
@@ -87,6 +90,9 @@ pub(crate) struct TransportArgs {
     #[arg(env = "ETCDCTL_INSECURE_DISCOVERY", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_discovery: Option<bool>,
+    /// Whether to connect and send requests as etcdctl does.
+    #[arg(skip)]
+    pub(crate) is_etcdctl: bool,
 }
 
 fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
@@ -130,6 +136,7 @@ impl TransportArgs {
             token: self.auth_jwt_token.clone().filter(|_| self.has_token()),
             // Only the client of commands such as `status` may log in while there is no leader.
             is_for_diagnosis: false,
+            limits_before_sorting: self.is_etcdctl,
         }
     }
 

@@ -21,8 +21,8 @@ use super::{
     json,
     output::{new_table, print, push_kv},
     program::Program,
-    range_warning::print_range_note,
     ranges::key_bounds,
+    scope::print_range_note,
     text,
     values::{bytes_parser, parse_non_negative, range_end_parser},
 };

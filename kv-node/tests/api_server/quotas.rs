@@ -111,6 +111,21 @@ async fn every_member_names_the_current_limit() {
 }
 
 #[tokio::test]
+async fn omitted_limit_stays_and_null_removes_it() {
+    let server = TestServer::start().await;
+    for (body, limits) in [
+        (ONE_KEY_LIMIT, json!([null, 1])),
+        (r#"{"bytes_max": 500}"#, json!([500, 1])),
+        (r#"{"keys_max": null}"#, json!([500, null])),
+    ] {
+        let response = send_ok(&server, "PUT", "/v1/quotas?prefix=a/", body).await;
+        let quota = response.json();
+        assert_eq!(json!([quota["bytes_max"], quota["keys_max"]]), limits);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn invalid_quota_changes_are_rejected_with_their_reason() {
     let server = TestServer::start().await;
     let quota = send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY_LIMIT).await;

@@ -211,6 +211,7 @@ async fn undo_of_compacted_history_reports_the_oldest_revision() {
         "revert?key=app/a&to=99",
         "revert?to=3",
         "revert?key=&to=3",
+        "revert?prefix=&to=3",
         "undo",
     ] {
         assert_eq!(

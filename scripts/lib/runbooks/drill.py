@@ -117,7 +117,7 @@ class Drill:
         user = applications.USER
         self.run_shell(
             f"quorate user add {user}:{applications.PASSWORD} && quorate role add {user} && "
-            f"quorate role grant-permission {user} readwrite '' --prefix && "
+            f"quorate role grant-permission {user} readwrite '' --prefix --yes && "
             f"quorate user grant-role {user} {user}"
         )
 

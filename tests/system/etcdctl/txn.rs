@@ -7,6 +7,7 @@
 //! `oracle` locates the installed binaries of etcd.
 
 use std::io::{Seek, Write};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -79,6 +80,8 @@ impl RequestRecorder {
         input.rewind().unwrap();
 
         let mut command = Command::new(program);
+        // Under its own name, the client would refuse a range that `--range` does not confirm.
+        command.arg0("etcdctl");
         command.args(["txn", "--dial-timeout=60s", "--command-timeout=60s"]);
         command
             .args(["--endpoints", &self.endpoint])

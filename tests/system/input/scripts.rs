@@ -51,7 +51,7 @@ impl TestNode {
 
     /// Deletes all keys, and returns them and their values, each on its own line.
     fn drain_keys(&self) -> String {
-        let deleted = self.run(&["del", "", "--prefix", "--prev-kv"], io::empty());
+        let deleted = self.run(&["del", "", "--prefix", "--prev-kv", "--yes"], io::empty());
         let output = deleted.assert_success();
         let (_count, keys_and_values) = output.split_once('\n').unwrap();
         keys_and_values.to_owned()

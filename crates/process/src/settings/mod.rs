@@ -9,6 +9,7 @@
 //! mistyped one.
 
 mod command_line;
+mod misspelled;
 mod names;
 mod value;
 
@@ -17,6 +18,7 @@ use std::ffi::{OsStr, OsString};
 use clap::{Arg, ArgMatches, Command, Parser, error::ErrorKind};
 
 use command_line::CommandLine;
+pub use misspelled::{is_critical, is_given, refuse_misspelled};
 pub use names::{similar, similar_variable, variable_names};
 pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_blank, path};
 

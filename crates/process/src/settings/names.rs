@@ -27,22 +27,40 @@ pub fn similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 }
 
 /// Like [`similar`], for variables. Their prefix, such as `QUORATE_`, does not count, because it
-/// would make all short names alike. Among candidates that differ only in their prefix, the first
-/// is suggested.
+/// would make all short names alike. A name that differs only in words such as `FILE` is similar
+/// too. Among candidates that differ only in their prefix, the first is suggested.
 #[must_use]
 pub fn similar_variable<'a>(name: &str, candidates: &'a [String]) -> Option<&'a str> {
-    fn without_prefix(name: &str) -> &str {
-        name.split_once('_').map_or(name, |(_, stem)| stem.trim())
-    }
-
-    let best_match = similar(
-        without_prefix(name),
-        candidates.iter().map(|name| without_prefix(name)),
-    )?;
+    let stems = || candidates.iter().map(|name| stem(name));
+    let best_match = similar(stem(name), stems()).or_else(|| {
+        let wanted = essential_words(stem(name));
+        stems().find(|stem| essential_words(stem) == wanted)
+    })?;
     candidates
         .iter()
         .map(String::as_str)
-        .find(|name| without_prefix(name) == best_match)
+        .find(|name| stem(name) == best_match)
+}
+
+/// The name of a variable without its prefix.
+pub(super) fn stem(name: &str) -> &str {
+    name.split_once('_').map_or(name, |(_, stem)| stem.trim())
+}
+
+/// A name without the words that people leave out or add, so that `CACERT`, `CA_FILE` and
+/// `TRUSTED_CA_FILE` are equal.
+fn essential_words(stem: &str) -> String {
+    stem.to_ascii_uppercase()
+        .split(['_', '-'])
+        .map(|word| match word {
+            "CLIENT" | "FILE" | "PATH" | "SSL" | "TLS" | "TRUSTED" | "URL" | "URLS" => "",
+            "CA" => "CACERT",
+            "CERTIFICATE" => "CERT",
+            "USERNAME" => "USER",
+            word => word,
+        })
+        .collect::<String>()
+        .replace("CERTCERT", "CERT")
 }
 
 /// The names of this process's variables that have a value and this prefix, in any letter case and
@@ -72,6 +90,7 @@ mod tests {
             "QUORATE_NAME",
             "QUORATE_DATA_DIR",
             "QUORATE_CORS",
+            "QUORATE_TRUSTED_CA_FILE",
             "ETCD_NAME",
         ]
         .map(String::from);
@@ -80,6 +99,10 @@ mod tests {
             ("QUORATE_NMAE", Some("QUORATE_NAME")),
             ("QUORATE_DATADIR", Some("QUORATE_DATA_DIR")),
             ("quorate_data-dir ", Some("QUORATE_DATA_DIR")),
+            ("QUORATE_TRUSTED_CA", Some("QUORATE_TRUSTED_CA_FILE")),
+            ("QUORATE_CACERT", Some("QUORATE_TRUSTED_CA_FILE")),
+            ("QUORATE_CA_CERT_FILE", Some("QUORATE_TRUSTED_CA_FILE")),
+            ("QUORATE_CA_DIR", None),
             ("QUORATE_PORT", None),
         ] {
             assert_eq!(similar_variable(name, &candidates), expected, "{name}");

@@ -15,7 +15,7 @@ const ITEMS_MAX: usize = 4096;
 
 /// Why a value cannot be used. The message names its flag or variable.
 #[derive(Debug)]
-pub struct ValueError(String);
+pub struct ValueError(pub(super) String);
 
 impl fmt::Display for ValueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

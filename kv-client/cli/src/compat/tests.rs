@@ -9,7 +9,7 @@ const PROGRAM: &str = "q";
 
 /// Command lines that [`Args`] can express, at least one for each of its commands.
 const RELEASED_COMMANDS: &str = "\
-    get k --rev 7 --prefix; put k v --lease 1f; ls p; del a z --prev-kv; txn -i; compact 5 --physical; status --cluster; top; \
+    get k --rev 7 --prefix; put k v --lease 1f; ls p; del a z --range --prev-kv; txn -i; compact 5 --physical; status --cluster; top; \
     endpoint status; endpoint health --cluster; endpoint hashkv; endpoint hashkv --rev 3; watch k --rev 2 -- true; lease grant 5; \
     lock l; elect e v; member list; member remove 1f; cluster autopilot; move-leader 1f; defrag; alarm list; user list; role list; auth status; \
     check perf; repl; snapshot save f; migrate --from a:1; recover x; bench put; version; completion bash";
@@ -17,9 +17,9 @@ const RELEASED_COMMANDS: &str = "\
 /// Commands and flags that [`Args`] cannot express.
 const NEWER_COMMANDS: &str = "\
     del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
-    get k --hex; get k --stream; get k --min-mod-rev 2; del a z --range; member list --consistency s; get k --max-recv-bytes 9; \
+    get k --hex; get k --stream; get k --min-mod-rev 2; member list --consistency s; get k --max-recv-bytes 9; \
     status --report f; archive list folder; standby promote; edit k; get k --raw; put k --file f; \
-    put k v --if-absent; put k v --if-revision 2; del k --yes; member remove n1; move-leader n1; \
+    put k v --if-absent; put k v --if-revision 2; member remove n1; move-leader n1; \
     defrag --erase-log";
 
 fn argv(line: &str) -> Vec<OsString> {

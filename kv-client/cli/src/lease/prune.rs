@@ -180,12 +180,11 @@ impl ProgressPrinter {
 /// The failure for an error that occurs after `revoked` leases have been revoked. It replaces the
 /// usual hint that nothing was changed, which is only true of the last request.
 fn revocation_failure(revoked: u64, error: Error) -> Failure {
-    let mut failure = Failure::from(error);
-    if revoked > 0 {
-        failure.hint =
-            format!("at least {revoked} leases were revoked; run the command again for the rest");
+    let failure = Failure::from(error);
+    if revoked == 0 {
+        return failure;
     }
-    failure
+    failure.after_progress(&format!("at least {revoked} leases were revoked"))
 }
 
 /// Runs `lease prune --yes` with further flags, and returns the number of revoked leases instead of

@@ -14,7 +14,7 @@ written with --ttl can be restored for the length of its TTL. `history KEY` list
 
 const REVERT_HELP: &str = "\
 Shows what would change, and asks for confirmation. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
-deleted, and so are keys whose lease has since ended. A value written with --ttl can be restored for the length of its TTL after it was \
+deleted, and so are keys whose lease has since ended. A key that has a lease now, such as a lock, is never deleted. A value written with --ttl can be restored for the length of its TTL after it was \
 overwritten or deleted.";
 
 const EXPORT_HELP: &str = "\
@@ -73,6 +73,9 @@ pub(crate) enum RewriteCommand {
         /// The prefix to prune, instead of the one in the file
         #[arg(long, requires = "prune", value_parser = bytes_parser())]
         prefix: Option<Bytes>,
+        /// With --yes: confirm that an empty prefix prunes all keys
+        #[arg(long, requires = "prune")]
+        all_keys: bool,
         #[command(flatten)]
         consent: ConsentFlags,
     },
@@ -104,6 +107,9 @@ pub(crate) struct RevertArgs {
     /// All keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
+    /// With --yes: confirm that an empty KEY with --prefix selects all keys
+    #[arg(long, requires = "prefix")]
+    pub(super) all_keys: bool,
     /// In KEY, * stands for any bytes, including slashes
     #[arg(long)]
     pub(super) glob: bool,

@@ -53,7 +53,22 @@ pub(super) struct PartRequest {
     pub(super) end_key: Option<Bytes>,
 }
 
+/// Replaces an empty prefix, which nodes accept only after a preview.
+const ALL_KEYS_PATTERN: &[u8] = b"*";
+
 impl RewriteJob {
+    /// Whether the job reverts or prunes the empty prefix.
+    pub(super) fn selects_all_keys(&self) -> bool {
+        match self {
+            RewriteJob::Revert { keys, .. }
+            | RewriteJob::Import {
+                prune_selector: Some(keys),
+                ..
+            } => keys.is_prefix && keys.text.is_empty(),
+            _ => false,
+        }
+    }
+
     /// The request for one revision; `None` if that is certainly not enough. With `is_resumed`, a
     /// key that an earlier run has restored does not count as changed since.
     pub(super) fn single_request(&self, is_resumed: bool) -> Result<Option<Rewrite>, Failure> {
@@ -127,6 +142,9 @@ impl RewriteJob {
         };
 
         match self {
+            RewriteJob::Revert { to, .. } if self.selects_all_keys() => {
+                Rewrite::revert_prefix(ALL_KEYS_PATTERN, *to).with_parameter("glob", "")
+            }
             RewriteJob::Undo {
                 revision,
                 conflict_policy,
@@ -151,7 +169,10 @@ impl RewriteJob {
             } => {
                 // The keys to prune are always sent as `prefix`. The parameter `exact` makes that a
                 // single key, and `glob` makes it a pattern.
-                dump.prefix = prune_selector.as_ref().map(|keys| Data(keys.text.clone()));
+                dump.prefix = match prune_selector {
+                    _ if self.selects_all_keys() => Some(Data(ALL_KEYS_PATTERN.into())),
+                    keys => keys.as_ref().map(|keys| Data(keys.text.clone())),
+                };
                 let request = with_flag(
                     Rewrite::import(&dump, prune_selector.is_some()),
                     "restore",
@@ -165,7 +186,8 @@ impl RewriteJob {
                 with_flag(
                     request,
                     "glob",
-                    prune_selector.as_ref().is_some_and(|keys| keys.is_glob),
+                    self.selects_all_keys()
+                        || prune_selector.as_ref().is_some_and(|keys| keys.is_glob),
                 )
             }
         }

@@ -13,29 +13,39 @@ mod spool;
 use bytes::Bytes;
 use kv_client::HistoryRequest;
 use kv_core::internals::KeySelector;
-use kv_process::errln;
 use kv_proto::{
     etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
     rewrite::{Change, Data, Report},
 };
 
 use self::{
-    args::RevertArgs,
+    args::{ConsentFlags, RevertArgs},
     job::{ConflictPolicy, RewriteJob},
 };
 pub(crate) use self::{args::RewriteCommand, parts::key_progress_bar};
 use crate::{
-    all_keys::warn_of_empty_prefix,
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
     global::WriteOut,
     key_args::DelArgs,
+    scope::all_keys_failure,
     text::quoted,
     when::print_resolved_time,
 };
 
 /// Keys that `del --dry-run` lists, as many as the preview of a rewrite.
 const LISTED_KEYS_MAX: i64 = 100;
+
+impl ConsentFlags {
+    /// Fails if an empty prefix would apply to all keys without a preview. Scripts pass `--yes`
+    /// with every prefix, so it does not show that this one is meant to be empty.
+    fn check_all_keys(self, action: &str, is_confirmed: bool) -> Result<(), Failure> {
+        if self.yes && !self.dry_run && !is_confirmed {
+            return Err(all_keys_failure(action, "--all-keys"));
+        }
+        Ok(())
+    }
+}
 
 impl Session {
     pub(crate) async fn run_rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
@@ -86,23 +96,16 @@ impl Session {
                 file,
                 prune,
                 prefix,
+                all_keys,
                 consent,
-            } => (
-                file::build_import_job(file, *prune, prefix.as_ref())?,
-                *consent,
-            ),
+            } => {
+                let job = file::build_import_job(file, *prune, prefix.as_ref())?;
+                if job.selects_all_keys() {
+                    consent.check_all_keys("prune", *all_keys)?;
+                }
+                (job, *consent)
+            }
         };
-
-        if let RewriteJob::Revert { keys, .. }
-        | RewriteJob::Import {
-            prune_selector: Some(keys),
-            ..
-        } = &job
-            && keys.is_prefix
-            && keys.text.is_empty()
-        {
-            warn_of_empty_prefix("this command");
-        }
 
         self.run_with_consent(job, consent).await
     }
@@ -134,19 +137,8 @@ impl Session {
             is_glob: args.glob,
         };
 
-        if !args.glob && args.key.contains(&b'*') {
-            errln!("note: without --glob, * is an ordinary character");
-        }
-        if !args.prefix && args.key.ends_with(b"/") {
-            let has_no_wildcard = keys.is_range();
-            errln!(
-                "note: without --prefix, this matches only {}",
-                if has_no_wildcard {
-                    "one key"
-                } else {
-                    "keys that end with /"
-                }
-            );
+        if args.prefix && args.key.is_empty() {
+            args.consent.check_all_keys("revert", args.all_keys)?;
         }
 
         match (&args.from, args.to) {
@@ -155,7 +147,7 @@ impl Session {
             }
             (None, Some(to)) if args.read.timeline.is_none() => Ok(RewriteJob::Revert {
                 keys,
-                to: self.revision_at(to).await?,
+                to: self.revision_to_revert_to(to).await?,
             }),
             // Without `--from`, clap requires `--to`, so only `--timeline` leads here.
             (None, _) => Err(Failure::usage(

@@ -12,6 +12,7 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Reque
 
 use super::LineError;
 use crate::{
+    exit::Failure,
     key_args::{DelArgs, PutArgs, RangeArgs, RevisionArgs},
     output::RangeView,
     values::is_flag_with_typographic_dash,
@@ -37,28 +38,22 @@ enum RequestLine {
         _print_value_only: bool,
     },
     Put(PutArgs),
-    Del {
-        #[command(flatten)]
-        args: DelArgs,
-        /// Silences the warning about a range.
-        #[arg(long)]
-        range: bool,
-    },
+    Del(DelArgs),
 }
 
 /// Parses the requests of one transaction. The clap parser is reused, because building it takes far
 /// longer than parsing a line.
 pub(super) struct RequestParser {
     parser: clap::Command,
-    /// The deletions so far that have a range end, but not `--range`.
-    pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
+    /// The refusal of the first `del` that lacks the `--range` or `--yes` that its keys need.
+    pub(super) unconfirmed_deletion: Option<Failure>,
 }
 
 impl RequestParser {
     pub(super) fn new() -> RequestParser {
         RequestParser {
             parser: RequestLine::command(),
-            implicit_ranges: Vec::new(),
+            unconfirmed_deletion: None,
         }
     }
 
@@ -85,11 +80,6 @@ impl RequestParser {
         }
 
         if let Some(request) = parse_without_flags(&line.words) {
-            if let Request::RequestDeleteRange(deletion) = &request
-                && !deletion.range_end.is_empty()
-            {
-                self.implicit_ranges.push(deletion.clone());
-            }
             return Ok((request, RangeView::default()));
         }
 
@@ -119,9 +109,9 @@ impl RequestParser {
                     let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
                     Request::RequestPut(args.request(value.ok_or(LineError::NoValue)?))
                 }
-                RequestLine::Del { args, range } => {
-                    if args.has_range_end() && !range {
-                        self.implicit_ranges.push(args.request());
+                RequestLine::Del(args) => {
+                    if self.unconfirmed_deletion.is_none() {
+                        self.unconfirmed_deletion = args.check_scope().err();
                     }
                     Request::RequestDeleteRange(args.request())
                 }
@@ -198,10 +188,9 @@ fn parse_without_flags(words: &[Vec<u8>]) -> Option<Request> {
             value: second_argument?,
             ..Default::default()
         }),
-        b"del" => Request::RequestDeleteRange(DeleteRangeRequest {
+        b"del" if second_argument.is_none() => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
-            range_end: second_argument.unwrap_or_default(),
-            prev_kv: false,
+            ..Default::default()
         }),
         _ => return None,
     })

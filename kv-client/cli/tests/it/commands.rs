@@ -115,7 +115,7 @@ async fn output_matches_etcdctl() {
     for permission in [
         &["readwrite", "a/", "--prefix"][..],
         &["read", "k"],
-        &["write", "m", "n"],
+        &["write", "m", "n", "--range"],
         &["read", "z", "--from-key"],
     ] {
         run_ok(
@@ -174,7 +174,7 @@ async fn output_matches_etcdctl() {
             &["role", "add", "r"],
             &["user", "add", "u:pw"],
             &["user", "grant-role", "u", "r"],
-            &["role", "grant-permission", "r", "read", "m", "n"],
+            &["role", "grant-permission", "r", "read", "m", "n", "--range"],
             &["role", "grant-permission", "r", "read", "k"],
             &["lease", "grant", "600", "--id", "1a2b"],
         ] {

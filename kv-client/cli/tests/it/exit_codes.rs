@@ -372,33 +372,46 @@ async fn a_refused_time_lists_the_accepted_forms() {
 }
 
 #[tokio::test]
-async fn a_range_is_deleted_although_it_cannot_be_counted() {
-    // `del` first counts the keys of the range for its warning. Only that request is denied.
-    let denied = ScriptStep::Fail(Code::PermissionDenied, "etcdserver: permission denied");
-    let server = ScriptedServer::start([denied]).await;
+async fn a_transaction_with_an_unconfirmed_range_is_not_sent() {
+    let server = ScriptedServer::start([]).await;
+    let endpoint = server.endpoint();
+    let confirmed = "\ndel c d --range\ndel e\ndel f --prefix\n";
 
-    let deleted = run(&server.endpoint(), &["del", "a", "z"], "").await;
-    assert!(deleted.status.success(), "{deleted:?}");
-    let warning = String::from_utf8(deleted.stderr).unwrap();
-    assert!(
-        warning.contains(r#"a range: all keys from "a" up to "z""#),
-        "{warning}"
-    );
-    assert_eq!(server.request_count(), 2);
+    for rest in ["del a b\n", "\ndel g h --prev-kv\n"] {
+        let script = format!("{confirmed}{rest}");
+        assert_eq!(exit_code(&endpoint, &["txn"], &script).await, 2, "{rest}");
+    }
+    assert_eq!(server.request_count(), 0);
+    assert_eq!(exit_code(&endpoint, &["txn"], confirmed).await, 0);
 }
 
 #[tokio::test]
-async fn a_transaction_warns_of_ranges_without_the_flag() {
+async fn settings_that_would_be_ignored_are_refused() {
     let server = ScriptedServer::start([]).await;
-    let script = "\ndel a b\ndel c d --range\ndel e\ndel f --prefix\n\ndel g h --prev-kv\n";
-    let warnings =
-        String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
+    let url = format!("http://{}", server.endpoint().trim_start_matches("http://"));
+    let no_endpoint = "";
 
-    // The first quoted string of each warning is the start of its range.
-    let keys: Vec<&str> = warnings
-        .lines()
-        .filter_map(|line| line.split('"').nth(1))
-        .collect();
-    assert_eq!(keys, ["a", "g"], "{warnings}");
-    assert_eq!(server.request_count(), 1);
+    for (endpoint, variable, expected) in [
+        (no_endpoint, "ETCDCTL_ENDPOINT", "to ETCDCTL_ENDPOINTS"),
+        (no_endpoint, "QUORATE_ENDPOINTS", "to ETCDCTL_ENDPOINTS"),
+        (&url, "ETCDCTL_CA_FILE", "to ETCDCTL_CACERT"),
+        (&url, "ETCDCTL_USERNAME", "to ETCDCTL_USER"),
+        (&url, "ETCDCTL_CACERT", "--insecure-transport"),
+        (&url, "ETCDCTL_DISCOVERY_SRV", "--discovery-srv replaces it"),
+    ] {
+        let mut command = kv_client_command(endpoint, &["get", "k"]);
+        let output = run_to_completion(command.env(variable, "x.invalid"), "").await;
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{variable}: {stderr}");
+        assert!(stderr.contains(expected), "{variable}: {stderr}");
+    }
+    assert_eq!(server.request_count(), 0);
+
+    // The intended setting has a value, or the command does not need it.
+    for (endpoint, args) in [(&*url, &["put", "k", "v"][..]), (no_endpoint, &["version"])] {
+        let mut command = kv_client_command(endpoint, args);
+        command.envs(["ETCDCTL_ENDPOINT", "QUORATE_ENDPOINTS"].map(|name| (name, "x")));
+        let output = run_to_completion(&mut command, "").await;
+        assert!(output.status.success(), "{output:?}");
+    }
 }

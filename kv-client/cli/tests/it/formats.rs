@@ -203,8 +203,8 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
             &["user", "revoke-role", "v", "t"],
         ),
         (
-            &["role", "grant-permission", "t", "write", "m", "n"],
-            &["role", "revoke-permission", "t", "m", "n"],
+            &["role", "grant-permission", "t", "write", "m", "--prefix"],
+            &["role", "revoke-permission", "t", "m", "--prefix"],
         ),
     ];
 

@@ -87,7 +87,7 @@ async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
 async fn set(session: &Session, uri: &Uri, body: Body) -> Result<Response, Problem> {
     let body = read_to_end(body, LIMITS_BODY_BYTES_MAX, session.deadline()).await?;
     let limits = parse_limits(&body)?;
-    let quota = Quota {
+    let mut quota = Quota {
         prefix: parse_prefix(uri)?,
         bytes_max: limits.bytes_max,
         keys_max: limits.keys_max,
@@ -96,6 +96,7 @@ async fn set(session: &Session, uri: &Uri, body: Body) -> Result<Response, Probl
         return Err(to_problem(QuotaChangeError::InvalidPrefix));
     }
 
+    Box::pin(keep_omitted_limits(session, &body, &mut quota)).await?;
     Box::pin(propose_change(session, &QuotaChange::Set(quota.clone()))).await?;
 
     let store = session.node().store();
@@ -103,6 +104,34 @@ async fn set(session: &Session, uri: &Uri, body: Body) -> Result<Response, Probl
         .run_scan(|| store.with_state(|state| current_status(state, quota)))
         .await;
     Ok(Json(to_list_entry(&status)).into_response())
+}
+
+/// Copies the limits that `body` does not mention from the prefix's current quota. Only `null`
+/// removes a limit.
+async fn keep_omitted_limits(
+    session: &Session,
+    body: &[u8],
+    quota: &mut Quota,
+) -> Result<(), Problem> {
+    let fields: Value = serde_json::from_slice(body).unwrap_or_default();
+    let is_omitted = |name: &str| fields.get(name).is_none();
+    if !is_omitted("bytes_max") && !is_omitted("keys_max") {
+        return Ok(());
+    }
+
+    authorize_change(session, &QuotaChange::Set(quota.clone())).await?;
+    let store = session.node().store();
+    let statuses = session.run_scan(|| store.with_state(quota_statuses)).await;
+    let mut quotas = statuses.into_iter().map(|status| status.quota);
+    if let Some(current) = quotas.find(|current| current.prefix == quota.prefix) {
+        if is_omitted("bytes_max") {
+            quota.bytes_max = current.bytes_max;
+        }
+        if is_omitted("keys_max") {
+            quota.keys_max = current.keys_max;
+        }
+    }
+    Ok(())
 }
 
 async fn remove(session: &Session, uri: &Uri, body: Body) -> Result<Response, Problem> {
@@ -142,15 +171,21 @@ async fn propose_change(session: &Session, change: &QuotaChange) -> Result<(), P
     Ok(())
 }
 
-/// Checks a change against the current state of the cluster. The permission comes first, because
-/// the other errors reveal which quotas exist.
-async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Problem> {
+/// Catches up with the cluster, and checks that the caller may make a change.
+async fn authorize_change(session: &Session, change: &QuotaChange) -> Result<(), Problem> {
     session
         .retry_while_leaderless(|| session.wait_until_readable(Consistency::Linearizable))
         .await?;
     session
         .authorize_action(quota_action_name(change), AccessRequest::Admin)
         .await?;
+    Ok(())
+}
+
+/// Checks a change against the current state of the cluster. The permission comes first, because
+/// the other errors reveal which quotas exist.
+async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Problem> {
+    authorize_change(session, change).await?;
 
     let node = session.node();
     node.store()

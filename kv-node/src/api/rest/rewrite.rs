@@ -116,8 +116,26 @@ async fn run_with_permit(
     rewrite: &Rewrite,
     options: &Options,
 ) -> Result<Report, Problem> {
+    refuse_empty_prefix(rewrite, options)?;
     let _permit = session.acquire_rewrite_permit().await?;
     rewrite::run(session, rewrite, options).await
+}
+
+/// An unset variable in a script gives an empty prefix, which could delete all keys. It is accepted
+/// only with a preview, which a rewrite in parts has had too.
+fn refuse_empty_prefix(rewrite: &Rewrite, options: &Options) -> Result<(), Problem> {
+    let has_preview =
+        options.dry_run || options.preview_revision.is_some() || options.part_of.is_some();
+    match rewrite {
+        Rewrite::Revert { keys, .. }
+        | Rewrite::Import {
+            prune_scope: Some(keys),
+            ..
+        } if keys.is_prefix && keys.text.is_empty() && !has_preview => Err(bad_query(
+            "an empty prefix selects all keys: confirm that with previewed after a dry_run, or use the prefix * with glob",
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn parse_options(query: &Query) -> Result<Options, Problem> {

@@ -33,7 +33,7 @@ async fn undo_revert_import_and_watch_require_key_permissions() {
             format!("undo?revision={first_revision_of_secret}"),
             "",
         ),
-        ("POST", "revert?prefix=&to=1".to_owned(), ""),
+        ("POST", "revert?prefix=*&glob&to=1".to_owned(), ""),
         ("POST", "import".to_owned(), import),
         ("GET", "kv/secret?watch".to_owned(), ""),
         ("GET", "kv/?prefix=&watch".to_owned(), ""),

@@ -99,7 +99,7 @@ fn draw_limits(random: &mut Random) -> Option<Value> {
     let keys_max = random.in_range(1..10);
     match random.below(10) {
         0 => None,
-        1..3 => Some(json!({"keys_max": keys_max})),
+        1..3 => Some(json!({"bytes_max": null, "keys_max": keys_max})),
         3..6 => Some(json!({"bytes_max": bytes_max})),
         _ => Some(json!({"bytes_max": bytes_max, "keys_max": keys_max})),
     }

@@ -14,7 +14,7 @@ async fn binary_values_round_trip_through_put_file_and_get_raw() {
     let all_bytes: Vec<u8> = (0..=u8::MAX).rev().collect();
     for value in [&all_bytes[..], b"", b"\xef\xbb\xbfa\r\n\n", b"last"] {
         fs::write(shell.dir.path().join("a file"), value).unwrap();
-        shell.output("./kv put k --file 'a file'");
+        shell.output("./kv put k --file 'a file' --yes");
         assert_eq!(shell.run("./kv get k --raw").stdout, value);
     }
 
