@@ -41,6 +41,8 @@ pub struct Config {
     pub listen_peer: Vec<Listen>,
     /// URLs advertised to peers.
     pub peer_urls: Vec<String>,
+    /// Whether a listener on `0.0.0.0` accepts only IPv4, and not IPv6 too.
+    pub ipv4_only: bool,
     /// Certificate files.
     pub tls: Tls,
     /// How the node finds its cluster.
@@ -55,8 +57,10 @@ pub struct Config {
     pub max_learners: usize,
     /// Maximum number of bytes in use in the store.
     pub quota_bytes: u64,
-    /// How much history auto-compaction keeps; `None` if only clients compact.
+    /// How much history is kept regardless of the space; `None` if there is no such limit.
     pub retention: Option<Retention>,
+    /// Whether history is discarded when a quota is nearly used up, unless there is a retention.
+    pub compacts_when_full: bool,
     /// When backups are saved; `None` if only clients save them.
     pub backups: Option<Schedule>,
     /// When the data of members is compared.
@@ -94,6 +98,8 @@ impl From<Config> for Settings {
             listen_peer: config.listen_peer,
             peer_urls: config.peer_urls,
             tls: config.tls,
+            cluster_token: config.bootstrap.token().map(str::to_owned),
+            uses_discovery: config.bootstrap.uses_discovery(),
             bootstrap: config.bootstrap,
             zone: config.zone,
             autopilot: config.autopilot,
@@ -112,8 +118,8 @@ impl From<Config> for Settings {
             auth: config.auth,
             browsers: config.browsers,
             leader_priority: DEFAULT_PRIORITY,
-            ipv4_only: false,
-            compacts_when_full: false,
+            ipv4_only: config.ipv4_only,
+            compacts_when_full: config.compacts_when_full,
             etcd_version: EtcdVersion::default(),
             wal_dir: None,
             audit: None,
@@ -157,6 +163,7 @@ impl Args {
             client_urls: settings.client_urls,
             listen_peer: settings.listen_peer,
             peer_urls: settings.peer_urls,
+            ipv4_only: settings.ipv4_only,
             tls: settings.tls,
             bootstrap: settings.bootstrap,
             zone: settings.zone,
@@ -165,6 +172,7 @@ impl Args {
             max_learners: settings.max_learners,
             quota_bytes: settings.quota_bytes,
             retention: settings.retention,
+            compacts_when_full: settings.compacts_when_full,
             backups: settings.backups,
             corruption_checks: settings.corruption_checks,
             heartbeat_interval_ms: settings.heartbeat_interval_ms,
@@ -190,8 +198,6 @@ impl Args {
             // `--archive`, `--encrypt-to` or `--standby-of`.
             self.copies.first_given_flag(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
-            self.ipv4_only.then_some("--ipv4-only"),
-            self.compact_when_full.then_some("--compact-when-full"),
             (self.etcd_version != EtcdVersion::default()).then_some("--etcd-version"),
             self.compatibility.release().map(|_| "--compatible-with"),
         ];

@@ -100,9 +100,9 @@ async fn clients_use_the_other_members_while_one_is_starting() {
 }
 
 #[tokio::test]
-async fn wildcard_address_accepts_ipv6_by_default_and_etcds_ready_line_is_logged() {
+async fn wildcard_address_accepts_ipv6_only_on_request_and_etcds_ready_line_is_logged() {
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
-    for (flags, accepts_ipv6) in [(&[][..], has_ipv6), (&["--ipv4-only"], false)] {
+    for (flags, accepts_ipv6) in [(&[][..], false), (&["--ipv4-only=false"], has_ipv6)] {
         let mut cluster = Launcher::new(1).flags(flags.iter().copied()).prepare();
         let port = cluster.members[0]
             .address()

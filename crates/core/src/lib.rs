@@ -183,8 +183,8 @@ pub mod internals {
     pub use crate::unswept::UnsweptWrite;
     pub use crate::usage::{KeyUsage, WRITE_OVERHEAD_BYTES};
     pub use crate::usage_queries::{
-        KeySize, check_quota_change, has_quotas, prefix_usage, quota_statuses, quota_violation,
-        visit_key_sizes,
+        KeySize, check_quota_change, has_quotas, prefix_bytes_after_compaction, prefix_usage,
+        quota_statuses, quota_violation, rejected_write_bytes, visit_key_sizes,
     };
 
     // Descriptive names for released items, whose own names cannot change.

@@ -54,6 +54,19 @@ pub fn prefix_usage(state: &State, prefix: &[u8]) -> KeyUsage {
     state.index.prefix_usage(prefix, state.compacted)
 }
 
+/// The bytes that the keys with a prefix would use after a compaction at `revision`. Visits each
+/// key that would lose a write.
+pub fn prefix_bytes_after_compaction(state: &State, prefix: &[u8], revision: i64) -> u64 {
+    let compacted = revision.max(state.compacted);
+    state.index.prefix_usage(prefix, compacted).bytes
+}
+
+/// The size of the last write that the quota of a prefix has rejected, if the reason was its limit
+/// on bytes and there has been no compaction since.
+pub fn rejected_write_bytes(state: &State, prefix: &[u8]) -> Option<u64> {
+    state.quotas.rejected_write_bytes(prefix, state.compacted)
+}
+
 /// The size of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySize {

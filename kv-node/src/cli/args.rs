@@ -17,10 +17,13 @@ use super::{
 };
 use crate::{
     api::EtcdVersion,
-    cluster::leader_transfer::DEFAULT_PRIORITY,
+    cluster::{bootstrap::DEFAULT_TOKEN, leader_transfer::DEFAULT_PRIORITY},
     data_dir::{last_start::DEFAULT_LISTEN_PEER, storage::DEFAULT_MEMORY_BUDGET_BYTES},
     security::tls::TlsArgs,
 };
+
+/// The name of the hidden flag that keeps the behaviour on which etcd's packages and charts depend.
+pub const ETCD_LINK_FLAG: &str = "called-as-etcd";
 
 /// Arguments of a storage node.
 #[derive(Debug, Clone, clap::Args)]
@@ -62,9 +65,19 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub listen_metrics_urls: Vec<String>,
-    /// Accept only IPv4 at 0.0.0.0, which otherwise includes IPv6, as in etcd
-    #[arg(long, env = "QUORATE_IPV4_ONLY")]
-    pub(crate) ipv4_only: bool,
+    /// Accept only IPv4 at 0.0.0.0; with =false, it includes IPv6, as in etcd [default: true,
+    /// unless the node advertises an IPv6 address or runs through a link named etcd]
+    #[arg(
+        long,
+        env = "QUORATE_IPV4_ONLY",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    pub(crate) ipv4_only: Option<bool>,
+    /// The program was called through a link named etcd, and adds this flag itself
+    #[arg(long = ETCD_LINK_FLAG, hide = true)]
+    pub(crate) is_called_as_etcd: bool,
     /// Release of etcd that the node reports to clients; its behaviour is the same with both
     #[arg(
         long,
@@ -114,12 +127,12 @@ pub struct Args {
         default_value = "new"
     )]
     pub(crate) initial_cluster_state: ClusterState,
-    /// Distinguishes clusters with the same initial members
+    /// Distinguishes clusters: a node with another token joins only after `member add`
     #[arg(
         long,
         env = "QUORATE_INITIAL_CLUSTER_TOKEN",
         value_name = "TOKEN",
-        default_value = "etcd-cluster"
+        default_value = DEFAULT_TOKEN
     )]
     pub initial_cluster_token: String,
     /// Hosts to discover the cluster from; a DNS name may resolve to many members
@@ -203,17 +216,20 @@ pub struct Args {
     )]
     pub auto_compaction_mode: String,
     /// History to keep: hours or a duration such as 5m, or a number of revisions; 0 keeps all
+    /// [default: as much as fits]
+    #[arg(long, env = "QUORATE_AUTO_COMPACTION_RETENTION", value_name = "N")]
+    pub auto_compaction_retention: Option<String>,
+    /// Discard the oldest history while the store or a prefix uses 75% of its quota, but never the
+    /// last day; with =false, keep all of it. A retention above 0 overrides this [default: true,
+    /// unless --auto-compaction-retention is 0]
     #[arg(
         long,
-        env = "QUORATE_AUTO_COMPACTION_RETENTION",
-        value_name = "N",
-        default_value = "0"
+        env = "QUORATE_COMPACT_WHEN_FULL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
     )]
-    pub auto_compaction_retention: String,
-    /// Keep as much history as fits: discard the oldest while the store uses 75% of its quota, but
-    /// never the last day. It has no effect with --auto-compaction-retention
-    #[arg(long, env = "QUORATE_COMPACT_WHEN_FULL")]
-    pub(crate) compact_when_full: bool,
+    pub(crate) compact_when_full: Option<bool>,
     /// Existing directory where the leader regularly saves a backup, preferably one that all
     /// members share
     #[arg(long, env = "QUORATE_BACKUP_DIR", value_name = "DIR")]
@@ -297,7 +313,8 @@ pub struct Args {
     #[arg(long, env = "QUORATE_AUTH_TOKEN_TTL", value_name = "S", default_value = "300", value_parser = clap::value_parser!(u32).range(1..))]
     pub auth_token_ttl: u32,
     /// Hash passwords with bcrypt at this cost, so that users keep them after a move to etcd; the
-    /// same on all members [default: use Argon2id, also for users from etcd once they log in]
+    /// same on all members [default: bcrypt if root's password uses it, as after a move from etcd,
+    /// or else Argon2id]
     #[arg(long, env = "QUORATE_BCRYPT_COST", value_name = "COST", value_parser = clap::value_parser!(u32).range(4..=31))]
     pub bcrypt_cost: Option<u32>,
     /// Origins whose web pages may send requests, each with scheme and host; * for all [default:

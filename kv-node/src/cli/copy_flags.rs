@@ -204,6 +204,14 @@ impl CopyFlags {
                 config.tls.key = self.standby_key.clone();
                 config.request_timeout = Upstream::REQUEST_TIMEOUT;
 
+                if config.has_unused_certificates() {
+                    return Err(invalid(
+                        "--standby-cacert and --standby-cert would have no effect, because the \
+                         URLs begin with http://: use https://, or omit them"
+                            .to_owned(),
+                    ));
+                }
+
                 let endpoints = config.endpoints.clone();
                 let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;
                 // The client reads the file again whenever its password is rejected.

@@ -61,6 +61,9 @@ pub enum ConfigError {
     /// An entry of `--initial-cluster` is malformed.
     #[error("--initial-cluster: {0:?} is not NAME=URL")]
     InitialCluster(String),
+    /// Two members in `--initial-cluster` have this URL.
+    #[error("--initial-cluster has duplicate url {0}: give each member its own")]
+    DuplicateUrl(String),
     /// The TLS flags do not fit together.
     #[error(transparent)]
     Tls(#[from] TlsFlagsError),

@@ -88,8 +88,8 @@ const IGNORED_CLIENT_CERT: ValuePolicy =
 const IGNORED_LEASE_CHECKPOINT: ValuePolicy = ValuePolicy::NoEffect(
     "leases with a TTL above one hour always keep their remaining time when the leader changes",
 );
-const IGNORED_SAN_VERIFICATION: ValuePolicy = ValuePolicy::NoEffect(
-    "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
+const REFUSED_SAN_VERIFICATION: ValuePolicy = ValuePolicy::Refused(
+    "a member's certificate is accepted from any address: remove the flag, and restrict the certificates with --peer-cert-allowed-hostname",
 );
 const IGNORED_DISCOVERY_OPTION: ValuePolicy =
     ValuePolicy::NoEffect("there is no discovery service");
@@ -226,7 +226,7 @@ pub const FLAGS: &[EtcdFlag] = &[
     switch(
         "experimental-peer-skip-client-san-verification",
         ON,
-        IGNORED_SAN_VERIFICATION,
+        REFUSED_SAN_VERIFICATION,
     ),
     flag(
         "experimental-warning-apply-duration",
@@ -357,7 +357,7 @@ pub const FLAGS: &[EtcdFlag] = &[
     switch(
         "peer-skip-client-san-verification",
         ON,
-        IGNORED_SAN_VERIFICATION,
+        REFUSED_SAN_VERIFICATION,
     ),
     flag(
         "experimental-downgrade-check-time",

@@ -4,6 +4,7 @@
 
 mod bounds;
 mod file;
+mod ignored;
 mod yaml;
 
 use std::{collections::BTreeSet, ffi::OsString, io, path::Path, sync::LazyLock};
@@ -14,6 +15,7 @@ use kv_process::{
     settings,
 };
 
+use self::ignored::{EffectiveSettings, IgnoredSetting};
 use super::{Args, etcd_flags};
 
 /// The flags of etcd that a node implements, separated by spaces. [`etcd_flags`] has the others.
@@ -32,6 +34,7 @@ const IMPLEMENTED_ETCD_FLAGS: &str = "\
     self-signed-cert-validity snapshot-count tls-max-version tls-min-version trusted-ca-file \
     wal-dir watch-progress-notify-interval";
 const CONFIG_FILE: &str = "config-file";
+const REPLACED_BY_FILE: &str = "has no effect together with --config-file, as in etcd";
 
 /// Why a configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +81,7 @@ pub fn rewrite(
 /// all flags and variables that etcd has. `warn` is called for each setting that has no effect.
 ///
 /// # Errors
-/// When the configuration file cannot be read.
+/// When the configuration file cannot be read, or a critical setting would have no effect.
 pub fn translate(
     command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
@@ -94,11 +97,14 @@ pub fn translate(
     args.retain(|argument| !argument.is_flag(CONFIG_FILE));
     let file = file.filter(|file| !settings::is_blank(file));
 
+    let mut ignored = Vec::new();
     if let Some(file) = &file {
-        let file_args = read_config_file(command, file, read_file, warn)?;
+        let file_args = read_config_file(command, file, read_file, &mut ignored, warn)?;
         args.retain(|argument| match argument {
-            Argument::Flag(name, _) if !is_quorate_only(name) => {
-                warn(no_effect_warning(&format!("--{name}")));
+            Argument::Flag(name, value) if !is_quorate_only(name) => {
+                let source = format!("--{name}");
+                warn(no_effect_warning(&source));
+                ignored.push(replaced_by_file(&source, name, value.clone()));
                 false
             }
             _ => true,
@@ -106,10 +112,28 @@ pub fn translate(
         args.extend(file_args);
     }
 
-    add_flags_from_env(command, &mut args, file.as_deref(), env_var, warn);
+    let has_file = file.is_some();
+    add_flags_from_env(command, &mut args, has_file, &env_var, &mut ignored, warn);
 
-    let effective_args = dedup_flags(args).filter(|argument| !argument.is_blank());
-    Ok(effective_args
+    let args: Vec<_> = dedup_flags(args)
+        .filter(|argument| !argument.is_blank())
+        .collect();
+    let effective = EffectiveSettings {
+        command,
+        args: &args,
+        env_var: &env_var,
+    };
+    if let Some(IgnoredSetting { flag, reason, .. }) =
+        ignored.into_iter().find(|setting| effective.lack(setting))
+    {
+        return Err(ConfigFileError {
+            file: trim_and_unquote(&file.unwrap_or_default()).to_owned(),
+            problem: file::FileError::CriticalSettingIgnored { reason, flag },
+        });
+    }
+
+    Ok(args
+        .into_iter()
         .map(|argument| {
             argument
                 .replace_out_of_range(command, warn)
@@ -122,36 +146,35 @@ pub fn translate(
 fn add_flags_from_env(
     command: &Command,
     args: &mut Vec<Argument>,
-    config_file: Option<&str>,
+    has_config_file: bool,
     env_var: impl Fn(&str) -> Option<String>,
+    ignored: &mut Vec<IgnoredSetting>,
     warn: &mut dyn FnMut(String),
 ) {
     for arg in command.get_arguments() {
         let Some(name) = arg.get_long().filter(|name| !is_quorate_only(name)) else {
             continue;
         };
-        if args.iter().any(|argument| argument.is_flag(name)) {
+        let mut etcd_variable = flag_names(arg)
+            .map(etcd_variable_name)
+            .find_map(|name| Some((env_var(&name)?, name)));
+        let is_given = args.iter().any(|argument| argument.is_flag(name));
+        if let Some((value, variable_name)) = etcd_variable.take_if(|_| has_config_file) {
+            if !is_given {
+                warn(no_effect_warning(&variable_name));
+            }
+            ignored.push(replaced_by_file(&variable_name, name, Some(value)));
+        }
+        if is_given {
             continue;
         }
 
-        let quorate_value = arg.get_env().and_then(|name| env_var(name.to_str()?));
-        let find_etcd_variable = || {
-            flag_names(arg)
-                .map(etcd_variable_name)
-                .find_map(|name| Some((env_var(&name)?, name)))
-        };
-        let value = match (quorate_value, config_file) {
+        let value = match arg.get_env().and_then(|name| env_var(name.to_str()?)) {
             // clap reads a `QUORATE_…` variable itself. It only becomes a flag if its value is out
             // of range, so that `replace_out_of_range` can correct it.
-            (Some(quorate_value), _) => Some(quorate_value)
+            Some(quorate_value) => Some(quorate_value)
                 .filter(|quorate_value| bounds::replacement_value(arg, quorate_value).is_some()),
-            (None, None) => find_etcd_variable().map(|(value, _)| value),
-            (None, Some(_)) => {
-                if let Some((_, variable_name)) = find_etcd_variable() {
-                    warn(no_effect_warning(&variable_name));
-                }
-                None
-            }
+            None => etcd_variable.map(|(value, _)| value),
         };
         args.extend(value.map(|value| Argument::Flag(name.to_owned(), Some(value))));
     }
@@ -161,6 +184,7 @@ fn read_config_file(
     command: &Command,
     raw_path: &str,
     read_file: impl Fn(&Path) -> io::Result<String>,
+    ignored: &mut Vec<IgnoredSetting>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Argument>, ConfigFileError> {
     let trimmed_path = trim_and_unquote(raw_path);
@@ -168,15 +192,24 @@ fn read_config_file(
     let file = choose_raw_or_trimmed_path("--config-file", raw_path, trimmed_path, warn)
         .unwrap_or(raw_path);
     let text = read_file(Path::new(file)).map_err(file::FileError::from);
-    let args = text.and_then(|text| file::parse_flags(command, &text, warn));
+    let args = text.and_then(|text| file::parse_flags(command, &text, ignored, warn));
     args.map_err(|problem| ConfigFileError {
         file: file.to_owned(),
         problem,
     })
 }
 
-fn no_effect_warning(setting: &str) -> String {
-    format!("{setting} has no effect together with --config-file, as in etcd: set it in the file")
+/// `source` is the name of a flag or variable that a configuration file replaces.
+fn replaced_by_file(source: &str, flag: &str, value: Option<String>) -> IgnoredSetting {
+    IgnoredSetting {
+        flag: flag.to_owned(),
+        value,
+        reason: format!("{source} {REPLACED_BY_FILE}"),
+    }
+}
+
+fn no_effect_warning(source: &str) -> String {
+    format!("{source} {REPLACED_BY_FILE}: set it in the file")
 }
 
 /// Keeps only the last one of each flag, except for `--join`.
@@ -507,6 +540,7 @@ mod tests {
     fn a_file_replaces_flags_and_variables() {
         let file = "
             name: n1
+            data-dir: e
             quota-backend-bytes: 0
             log-outputs: [stderr]
             experimental-corrupt-check-time: 60000000000
@@ -518,9 +552,10 @@ mod tests {
               key-file: k
               allowed-cn: n
         ";
-        let expected = "--zone=z --name=n1 --quota-backend-bytes=0 --log-outputs=stderr \
-                        --corrupt-check-time=60000000000ns --cert-file=c \
-                        --client-cert-auth=true --peer-key-file=k --peer-cert-allowed-cn=n";
+        let expected = "--zone=z --name=n1 --data-dir=e --quota-backend-bytes=0 \
+                        --log-outputs=stderr --corrupt-check-time=60000000000ns \
+                        --cert-file=c --client-cert-auth=true --peer-key-file=k \
+                        --peer-cert-allowed-cn=n";
         let variables = [("ETCD_DATA_DIR", "d")];
 
         assert_eq!(

@@ -125,16 +125,6 @@ impl Args {
             };
 
             let url = urls::normalize(url, "--initial-cluster")?;
-            if members
-                .iter()
-                .any(|(other, urls)| other != name && urls.contains(&url))
-            {
-                // etcd exits here. Only warn, because the other members can form a quorum, and
-                // earlier releases accepted this.
-                tracing::warn!(
-                    "--initial-cluster has duplicate url {url}: only one of these members can run"
-                );
-            }
             members.entry(name.to_owned()).or_default().push(url);
         }
 
@@ -148,6 +138,26 @@ impl Args {
             existing: self.initial_cluster_state == ClusterState::Existing,
         })
     }
+}
+
+/// Fails if two initial members have the same URL, because only one of them could run.
+pub(super) fn reject_duplicate_urls(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
+    let Bootstrap::Static { members, .. } = bootstrap else {
+        return Ok(());
+    };
+
+    let mut names_by_url = BTreeMap::new();
+    for (name, urls) in members {
+        for url in urls {
+            if names_by_url
+                .insert(url, name)
+                .is_some_and(|other| other != name)
+            {
+                return Err(ConfigError::DuplicateUrl(url.clone()));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// This machine's name, as other machines on its network know it.

@@ -30,7 +30,7 @@ mod similar_dirs;
 mod tests;
 mod values;
 
-pub use args::{Args, ClusterState};
+pub use args::{Args, ClusterState, ETCD_LINK_FLAG};
 pub use error::ConfigError;
 pub use log_flags::LogArgs;
 pub(crate) use resolve::unsupported_wal_dir;

@@ -3,8 +3,8 @@
 use std::{path::Path, time::Duration};
 
 use super::{
-    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, persisted, request_limits,
-    settings::Settings,
+    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, member::reject_duplicate_urls, persisted,
+    request_limits, settings::Settings,
 };
 use crate::{
     api::Browsers,
@@ -40,6 +40,7 @@ impl Args {
 
         self.reject_conflicting_flags()?;
         let retention = self.retention()?;
+        let compacts_when_full = self.compacts_when_full();
 
         let listen_client_urls =
             [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
@@ -76,7 +77,12 @@ impl Args {
         }
 
         let bootstrap = self.bootstrap_method(&local_member.name, &peer_urls)?;
+        // A member has no use for the list any more.
+        if stored_identity.is_none() && restored_member.is_none() {
+            reject_duplicate_urls(&bootstrap)?;
+        }
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
+        let uses_discovery = bootstrap.uses_discovery();
         // A restored member creates its cluster with the members that `snapshot restore` has
         // recorded, whatever the flags say.
         let bootstrap = match restored_member {
@@ -106,6 +112,7 @@ impl Args {
         let browsers = Browsers::new(&self.cors, &self.host_whitelist, &local_urls)?;
         let auth = self.auth_options()?;
         let quota_bytes = self.quota_bytes();
+        let ipv4_only = self.is_ipv4_only(&local_urls);
 
         Ok(Settings {
             data_dir,
@@ -121,6 +128,8 @@ impl Args {
             zone: local_member.zone.clone(),
             autopilot: self.autopilot_policy(is_static),
             bootstrap,
+            cluster_token: Some(self.initial_cluster_token.clone()),
+            uses_discovery,
             leave_on_terminate: self.leave_on_terminate,
             max_learners: self.max_learners.into(),
             quota_bytes,
@@ -138,8 +147,8 @@ impl Args {
             heartbeat_interval_ms: self.heartbeat_interval,
             election_timeout_ms: self.election_timeout,
             leader_priority: self.leader_priority,
-            ipv4_only: self.ipv4_only,
-            compacts_when_full: self.compact_when_full,
+            ipv4_only,
+            compacts_when_full,
             etcd_version: self.etcd_version,
             snapshot_count: self.snapshot_count.max(SNAPSHOT_COUNT_MIN),
             log_bytes_max: LOG_BYTES_MAX,
@@ -230,16 +239,35 @@ impl Args {
         }
     }
 
-    /// How much history automatic compaction keeps; `None` if it is disabled.
+    /// Whether `0.0.0.0` excludes IPv6. Setups for etcd rely on it to include IPv6, and so does a
+    /// node that advertises such an address.
+    fn is_ipv4_only(&self, advertised_urls: &[String]) -> bool {
+        let advertises_ipv6 = advertised_urls.iter().any(|url| url.contains("://["));
+        self.ipv4_only
+            .unwrap_or(!self.is_called_as_etcd && !advertises_ipv6)
+    }
+
+    /// `--compact-when-full`, which is on unless a retention of 0 asks for all history.
+    fn compacts_when_full(&self) -> bool {
+        let keeps_all = self
+            .auto_compaction_retention
+            .as_ref()
+            .is_some_and(|text| Retention::parse(&self.auto_compaction_mode, text) == Ok(None));
+        self.compact_when_full.unwrap_or(!keeps_all)
+    }
+
+    /// How much history is kept regardless of the space; `None` if there is no such limit.
     fn retention(&self) -> Result<Option<Retention>, ConfigError> {
         let mode = &self.auto_compaction_mode;
-        let retention = &self.auto_compaction_retention;
+        let Some(retention) = &self.auto_compaction_retention else {
+            return Ok(None);
+        };
         Retention::parse(mode, retention).or_else(|error| {
             // Given a duration in this mode, etcd takes its nanoseconds as the number of revisions,
             // which no cluster reaches.
             if mode == "revision" && kv_process::duration::parse(retention).is_some() {
                 tracing::warn!(
-                    "--auto-compaction-retention {retention} is not a number of revisions, so nothing is compacted, as in etcd: use \
+                    "--auto-compaction-retention {retention} is not a number of revisions, so it has no effect, as in etcd: use \
                      --auto-compaction-mode periodic"
                 );
                 return Ok(None);

@@ -50,6 +50,12 @@ pub struct Settings {
     pub tls: Tls,
     /// How the node finds its cluster.
     pub bootstrap: Bootstrap,
+    /// `--initial-cluster-token`, which keeps nodes of other clusters from joining. With `None`,
+    /// this node's token is not compared.
+    pub cluster_token: Option<String>,
+    /// Whether the node has `--join` or `--discovery-srv`. `bootstrap` does not show that for a
+    /// restored member.
+    pub uses_discovery: bool,
     /// Failure domain of this node, such as its rack; empty if unknown.
     pub zone: String,
     /// Limits for the automatic promotion of learners and replacement of failed members.
@@ -60,9 +66,9 @@ pub struct Settings {
     pub max_learners: usize,
     /// Maximum number of bytes in use in the store.
     pub quota_bytes: u64,
-    /// How much history auto-compaction keeps; `None` if only clients compact.
+    /// How much history is kept regardless of the space; `None` if there is no such limit.
     pub retention: Option<Retention>,
-    /// Whether history is discarded when the store is nearly full, unless there is a retention.
+    /// Whether history is discarded when a quota is nearly used up, unless there is a retention.
     pub compacts_when_full: bool,
     /// When backups are saved; `None` if only clients save them.
     pub backups: Option<Schedule>,
@@ -204,7 +210,17 @@ impl Settings {
                 format_seconds(self.autopilot.reap_after.unwrap_or_default()),
             ),
         ];
-        flags.map(|(flag, value)| (flag.to_owned(), value)).into()
+        // A retention overrides this flag. Members that omit a flag, as releases up to 0.1.6 do with
+        // this one, are not compared.
+        let when_full = self
+            .retention
+            .is_none()
+            .then(|| ("--compact-when-full", self.compacts_when_full.to_string()));
+
+        let flags = flags.into_iter().chain(when_full);
+        flags
+            .map(|(flag, value)| (flag.to_owned(), value))
+            .collect()
     }
 
     /// The time between heartbeats, and the election timeout.

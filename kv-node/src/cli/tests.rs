@@ -2,9 +2,10 @@
 
 use clap::Parser;
 
-use super::{Args, member::host_name};
+use super::{Args, member::host_name, settings::Settings};
 use crate::{
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    node::maintenance::{compaction::CompactionPolicy, retention::Retention},
     runtime::urls::Listen,
 };
 
@@ -45,6 +46,60 @@ fn compatible_with_limits_the_formats() {
 
     let standby = store_format(&["0.1.1", "--standby-of", "file:///"]);
     assert!(standby.unwrap_err().contains("cannot read the log"));
+}
+
+fn parse_settings(line: &str) -> Settings {
+    let words = std::iter::once("kv-node").chain(line.split_whitespace());
+    CommandLine::parse_from(words).args.into_settings().unwrap()
+}
+
+#[test]
+fn history_is_discarded_when_full_unless_a_flag_says_otherwise() {
+    let when_full = Some(CompactionPolicy::WhenFull);
+    let revisions = Some(CompactionPolicy::Retention(Retention::Revisions(5)));
+    for (line, expected) in [
+        ("", when_full),
+        ("--called-as-etcd", when_full),
+        ("--compact-when-full", when_full),
+        ("--auto-compaction-mode revision", when_full),
+        ("--compact-when-full=false", None),
+        ("--auto-compaction-retention 0", None),
+        (
+            "--auto-compaction-retention 0 --compact-when-full",
+            when_full,
+        ),
+        (
+            "--auto-compaction-mode revision --auto-compaction-retention 5",
+            revisions,
+        ),
+    ] {
+        assert_eq!(parse_settings(line).compaction_policy(), expected, "{line}");
+    }
+}
+
+#[test]
+fn members_compare_compact_when_full_only_without_a_retention() {
+    let compared = |line| {
+        let mut flags = parse_settings(line).cluster_wide_flags();
+        flags.remove("--compact-when-full")
+    };
+
+    assert_eq!(compared(""), compared("--compact-when-full"));
+    assert_ne!(compared(""), compared("--compact-when-full=false"));
+    assert_eq!(compared("--auto-compaction-retention 1h"), None);
+}
+
+#[test]
+fn the_ipv4_wildcard_includes_ipv6_only_on_request() {
+    for (line, is_ipv4_only) in [
+        ("", true),
+        ("--ipv4-only=false", false),
+        ("--advertise-client-urls http://[::1]:2379", false),
+        ("--called-as-etcd", false),
+        ("--called-as-etcd --ipv4-only", true),
+    ] {
+        assert_eq!(parse_settings(line).ipv4_only, is_ipv4_only, "{line}");
+    }
 }
 
 #[test]

@@ -59,6 +59,8 @@ impl Machine {
             max_learners: 1,
             retention: None,
             backups: None,
+            compacts_when_full: true,
+            ipv4_only: true,
             corruption_checks: CorruptionChecks::OFF,
             quota_bytes: QUOTA_BYTES,
             heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,

@@ -310,7 +310,7 @@ peer-transport-security:
 
     let log = node.log();
     assert!(
-        log.contains("nothing is compacted") && !log.contains(" INFO "),
+        log.contains("is not a number of revisions") && !log.contains(" INFO "),
         "{log}"
     );
 }
@@ -327,6 +327,7 @@ async fn invalid_setting_in_a_config_file_is_rejected() {
             "x: &auth {client-cert-auth: true}\nclient-transport-security: {<<: *auth, cert-file: c, key-file: k}",
             "--client-cert-auth needs --trusted-ca-file",
         ),
+        ("data_dir: data", "(did you mean data-dir?): set data-dir"),
         // `CANARY` stands for a secret, which the error must not quote.
         ("discovery-token: CANARY", "--discovery-token"),
     ] {
@@ -421,4 +422,36 @@ async fn balancer_tolerates_stray_characters_in_variables() {
         log.contains("QUORATE_RISES (did you mean QUORATE_RISE?)"),
         "{log}"
     );
+}
+
+#[tokio::test]
+async fn server_refuses_a_misspelled_variable_that_would_protect_it() {
+    let host = TestHost::new();
+    let node = [
+        "node",
+        "--listen-client-urls",
+        &host.client_url,
+        "--listen-peer-urls",
+        &host.peer_url,
+    ];
+    for (arguments, variable, intended) in [
+        (&node[..], "QUORATE_TRUSTED_CA", "QUORATE_TRUSTED_CA_FILE"),
+        (&node, "ETCD_PEER_CA_FILE", "QUORATE_PEER_TRUSTED_CA_FILE"),
+        (&node, "ETCD_ENCRYPT_TO", "QUORATE_ENCRYPT_TO"),
+        (&["web"], "QUORATE_ENDPOINT", "QUORATE_ENDPOINTS"),
+    ] {
+        let mut server = quorate();
+        server.current_dir(host.dir.path()).env(variable, "x");
+        let refused = server.args(arguments).run();
+        refused.assert_failure(2, &format!("rename it to {intended},"));
+    }
+
+    // Kubernetes and Docker set these for services and links.
+    let mut node = host.start_node(&[
+        "QUORATE_SERVICE_HOST=10.0.0.1",
+        "QUORATE_PORT=tcp://10.0.0.1:2379",
+        "QUORATE_BACKUP_DIR_PORT=tcp://10.0.0.2:80",
+        "ETCD_PORT_2379_TCP_ADDR=10.0.0.1",
+    ]);
+    host.wait_until_ready(&mut node).await;
 }

@@ -5,13 +5,7 @@
 . "${0%/*}/lib.sh"
 
 start_member 1 --initial-cluster "m1=http://${PEER[1]},m2=http://${PEER[1]}"
-if is_etcd; then
-    expect_start_error 1 "duplicate url"
-else
-    eventually grep -q "duplicate url" machine1.log
-    stop 1
-    rm -r m1.etcd
-fi
+expect_start_error 1 "duplicate url"
 start_member 1 --initial-cluster "$(initial_cluster 2 3)"
 expect_start_error 1 "couldn't find local name"
 

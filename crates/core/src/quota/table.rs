@@ -61,6 +61,8 @@ struct TrackedQuota {
     rejected_writes: u64,
     /// The store's revision at the last rejection, and the reason.
     last_rejection: Option<(i64, Excess)>,
+    /// The compacted revision at the last rejection, and the size of that write.
+    last_rejected_bytes: Option<(i64, u64)>,
 }
 
 /// See the fields of [`QuotaViolation`].
@@ -204,6 +206,8 @@ impl QuotaTable {
                 let store_revision = first_at.main - 1;
                 tracked.rejected_writes += 1;
                 tracked.last_rejection = Some((store_revision, excess));
+                tracked.last_rejected_bytes = matches!(excess.limit, ExceededLimit::Bytes(_))
+                    .then_some((compacted, delta.bytes));
                 return Err(Error::NoSpace);
             }
         }
@@ -240,6 +244,12 @@ impl QuotaTable {
         statuses.collect()
     }
 
+    /// See [`crate::internals::rejected_write_bytes`].
+    pub(crate) fn rejected_write_bytes(&self, prefix: &[u8], compacted: i64) -> Option<u64> {
+        let (compacted_then, bytes) = self.0[self.search(prefix).ok()?].last_rejected_bytes?;
+        (compacted_then == compacted).then_some(bytes)
+    }
+
     /// Why the quota of a key last rejected a write, unless that was before `revision`.
     pub(crate) fn violation_since(&self, key: &[u8], revision: i64) -> Option<QuotaViolation> {
         let tracked = &self.0[self.position_for_key(key)?];
@@ -261,6 +271,7 @@ impl TrackedQuota {
             cache: None,
             rejected_writes: 0,
             last_rejection: None,
+            last_rejected_bytes: None,
         }
     }
 

@@ -12,7 +12,7 @@ use kv_process::{
 };
 
 use super::{
-    Argument, find_flag, flag_names,
+    Argument, IgnoredSetting, find_flag, flag_names,
     yaml::{self, Node, Value, YamlError},
 };
 use crate::cli::{etcd_flags, persisted::DATA_DIR_EXTENSION, similar_dirs};
@@ -69,6 +69,8 @@ pub(super) enum FileError {
          data-dir in lower case and outside of <<, with the directory that you mean"
     )]
     DataInEarlierDir { key: &'static str, earlier: PathBuf },
+    #[error("{reason}: set {flag} in the file, or remove the setting to start without it")]
+    CriticalSettingIgnored { reason: String, flag: String },
 }
 
 /// The type of a setting.
@@ -120,21 +122,16 @@ impl SettingType {
 }
 
 /// The flags that the file with this text stands for. As in etcd, it may contain settings that do
-/// not exist.
+/// not exist. Those that were evidently meant as a flag are added to `ignored`.
 pub(super) fn parse_flags(
     command: &Command,
     text: &str,
+    ignored: &mut Vec<IgnoredSetting>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Argument>, FileError> {
     let documents = yaml::parse_documents(text)?;
-    let mut reader = ConfigReader {
-        command,
-        text,
-        warn: &mut |warning| warn(format!("--config-file: {warning}")),
-        flags: Vec::new(),
-        unknown_setting_count: 0,
-        flags_ignored_by_earlier_releases: Vec::new(),
-    };
+    let mut warn = |warning| warn(format!("--config-file: {warning}"));
+    let mut reader = ConfigReader::new(command, text, &mut warn);
 
     let section_prefix = None;
     match documents.first().map(|first| &first.value) {
@@ -148,12 +145,17 @@ pub(super) fn parse_flags(
     }
     if let Some(second) = documents.get(1) {
         let line = yaml::line_number(second);
-        (reader.warn)(format!(
+        let reason = format!(
             "nothing from line {line} on has an effect, because --- begins another document"
-        ));
+        );
+        for document in &documents[1..] {
+            reader.ignore_map(document, None, &reason);
+        }
+        (reader.warn)(reason);
     }
 
     reader.check_data_dir()?;
+    ignored.append(&mut reader.ignored);
     Ok(reader.flags)
 }
 
@@ -259,11 +261,24 @@ struct ConfigReader<'a> {
     text: &'a str,
     warn: &'a mut dyn FnMut(String),
     flags: Vec<Argument>,
+    ignored: Vec<IgnoredSetting>,
     unknown_setting_count: usize,
     flags_ignored_by_earlier_releases: Vec<String>,
 }
 
-impl ConfigReader<'_> {
+impl<'a> ConfigReader<'a> {
+    fn new(command: &'a Command, text: &'a str, warn: &'a mut dyn FnMut(String)) -> Self {
+        ConfigReader {
+            command,
+            text,
+            warn,
+            flags: Vec::new(),
+            ignored: Vec::new(),
+            unknown_setting_count: 0,
+            flags_ignored_by_earlier_releases: Vec::new(),
+        }
+    }
+
     /// Reads the section whose flags have this prefix, or with `None` the top level of the file.
     fn read_map(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), FileError> {
         let mut entries = Vec::new();
@@ -284,6 +299,10 @@ impl ConfigReader<'_> {
                 (Some(_), _) => return Err(entry.type_error("a map of settings")),
                 (None, _) => self.read_setting(entry, prefix)?,
             }
+        }
+
+        if let Some(prefix) = prefix {
+            self.ignore_obsolete_settings(&entries, prefix);
         }
         Ok(())
     }
@@ -315,7 +334,7 @@ impl ConfigReader<'_> {
                 "line {}: {} has no effect, as in etcd",
                 entry.line, entry.key
             )),
-            None => self.warn_unknown_setting(&name),
+            None => self.ignore_unknown_setting(entry),
         }
         Ok(())
     }
@@ -348,21 +367,75 @@ impl ConfigReader<'_> {
         }
     }
 
-    fn warn_unknown_setting(&mut self, name: &str) {
+    fn ignore_unknown_setting(&mut self, entry: &Entry<'_>) {
         self.unknown_setting_count += 1;
-        if self.unknown_setting_count <= UNKNOWN_SETTING_WARNINGS_MAX {
-            let sections = SECTIONS.map(|(section, _)| section);
-            let known_names = self
-                .command
-                .get_arguments()
-                .flat_map(flag_names)
-                .chain(sections);
-            let hint = find_similar_name(name, known_names)
-                .map(|similar| format!(" (did you mean {similar}?)"));
-            let hint = hint.unwrap_or_default();
-            (self.warn)(format!(
-                "{name} is not a known setting, and has no effect{hint}"
-            ));
+        if self.unknown_setting_count > UNKNOWN_SETTING_WARNINGS_MAX {
+            return;
+        }
+
+        let name = &entry.key;
+        let sections = SECTIONS.map(|(section, _)| section);
+        let flags = self.command.get_arguments().flat_map(flag_names);
+        let similar = find_similar_name(name, flags.chain(sections));
+        let hint = similar.map(|similar| format!(" (did you mean {similar}?)"));
+        let hint = hint.unwrap_or_default();
+        let reason = format!("{name} is not a known setting, and has no effect{hint}");
+
+        let section = SECTIONS.iter().find(|(name, _)| Some(*name) == similar);
+        match (section, similar) {
+            (Some((_, prefix)), _) => self.ignore_map(entry.node, Some(prefix), &reason),
+            (None, Some(flag)) => self.ignore(entry, flag.to_owned(), &reason),
+            (None, None) => {}
+        }
+        (self.warn)(reason);
+    }
+
+    /// The obsolete settings of a section ask for the verification of certificates. A port with TLS
+    /// does that only with a trusted CA.
+    fn ignore_obsolete_settings(&mut self, entries: &[Entry<'_>], prefix: &str) {
+        let is_set = |entry: &&Entry<'_>| {
+            !entry.is_empty() && !matches!(entry.node.value, Value::Boolean(false))
+        };
+        let find = |keys: &[&str]| {
+            let mut entries = entries.iter().filter(is_set);
+            entries.find(|entry| keys.contains(&&*entry.key))
+        };
+
+        if let Some(entry) = find(&OBSOLETE_SETTINGS)
+            && find(&["cert-file", "auto-tls"]).is_some()
+        {
+            let Entry { line, key, .. } = entry;
+            let reason = format!("line {line}: {key} has no effect, as in etcd");
+            self.ignore(entry, format!("{prefix}trusted-ca-file"), &reason);
+        }
+    }
+
+    fn ignore(&mut self, entry: &Entry<'_>, flag: String, reason: &str) {
+        if !entry.is_empty() {
+            self.ignored.push(IgnoredSetting {
+                flag,
+                value: self.scalar_text(entry.node),
+                reason: reason.to_owned(),
+            });
+        }
+    }
+
+    /// Records the settings of a section or document that has no effect.
+    fn ignore_map(&mut self, node: &Node, prefix: Option<&str>, reason: &str) {
+        let Value::Map(map) = &node.value else { return };
+        let mut discard_warning = drop::<String>;
+        let mut reader = ConfigReader::new(self.command, self.text, &mut discard_warning);
+        // The map need not be valid. The settings before an error still show what was meant.
+        let _ = reader.read_map(map, prefix);
+
+        for argument in reader.flags {
+            if let Argument::Flag(flag, value) = argument {
+                self.ignored.push(IgnoredSetting {
+                    flag,
+                    value,
+                    reason: reason.to_owned(),
+                });
+            }
         }
     }
 
@@ -453,7 +526,8 @@ mod tests {
     fn read(text: &str) -> ParseOutput {
         let command = crate::cli::Args::augment_args(Command::new("node"));
         let mut warnings = Vec::new();
-        let words = parse_flags(&command, text, &mut |warning| warnings.push(warning));
+        let mut warn = |warning| warnings.push(warning);
+        let words = parse_flags(&command, text, &mut Vec::new(), &mut warn);
         let line = words.map(|words| {
             let words = words
                 .into_iter()

@@ -116,7 +116,7 @@ fn has_archive(node: &Node, options: &ArchiveAndStandbyOptions) -> bool {
 
 /// The last revision in the archive, or `NO_REVISIONS_NEEDED` if the cluster has no archive of its
 /// own. `None` if this node does not lead, or does not know the revision yet.
-fn archived_revision(node: &Node, options: &ArchiveAndStandbyOptions) -> Option<i64> {
+pub(crate) fn archived_revision(node: &Node, options: &ArchiveAndStandbyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
     match node.archive_and_standby_report().archive {
         // The archive belongs to another cluster.

@@ -25,9 +25,9 @@ const LONG_TERM_PERIOD_MIN_MS: u64 = 30 * 60 * 1000;
 const FREE_DISK_ADVICE: &str =
     "Free space on that disk, or use a larger one; it then continues automatically.";
 
-const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, --auto-compaction-retention limits the history, and with it undo and revert, to a period, and --compact-when-full to what fits.";
+const RAISE_QUOTA_ADVICE: &str = "To keep all data, raise --quota-backend-bytes on all members. For the future, members without --auto-compaction-retention and --compact-when-full=false keep only the history that fits, which also limits undo and revert.";
 
-const RAISE_QUOTA_DESPITE_COMPACTION_ADVICE: &str = "--compact-when-full is on, but it discards only history that is certainly more than a day old, which can take a day. To keep all data, raise --quota-backend-bytes on all members.";
+const RAISE_QUOTA_DESPITE_COMPACTION_ADVICE: &str = "History is discarded automatically, but only once it is certainly more than a day old, which can take a day, and once any archive has it. To keep all data, raise --quota-backend-bytes on all members.";
 
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let alarms = input
@@ -293,7 +293,7 @@ fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
         Finding::warning(
             Code::NeverCompacted,
             format!("The history is not being compacted: {revisions} revisions are kept, and they count towards the quota"),
-            "To keep all of it, make sure that --quota-backend-bytes leaves room for it. To keep as much as fits, start all members with --compact-when-full. To keep a period, use --auto-compaction-retention, such as 1h: older changes can then no longer be undone or reverted.",
+            "To keep all of it, make sure that --quota-backend-bytes leaves room for it. To keep as much as fits, start all members without --compact-when-full=false and --auto-compaction-retention=0. To keep a period, set a retention such as 1h: older changes can then no longer be undone or reverted.",
         )
         .with_compaction(node.revision)
     })

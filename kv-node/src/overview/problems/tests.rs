@@ -584,7 +584,7 @@ fn the_remedy_does_not_suggest_a_compaction_mode_that_is_on() {
     }
 
     let remedy = fixture.findings().remove(0).problem.fix;
-    assert!(remedy.starts_with("--compact-when-full is on"), "{remedy}");
+    assert!(remedy.starts_with("History is discarded auto"), "{remedy}");
 }
 
 #[test]

@@ -306,10 +306,11 @@ impl Running {
 
         if let Some(policy) = self.settings.compaction_policy() {
             let dir = self.settings.data_dir.clone();
+            let options = self.settings.archive_and_standby.clone();
             tasks::spawn(
                 node,
                 "auto-compaction",
-                compaction::run(node.clone(), policy, dir, deps.unix_time.clone()),
+                compaction::run(node.clone(), policy, options, dir, deps.unix_time.clone()),
             );
         }
     }

@@ -75,7 +75,8 @@ def history_fills_the_store(drill: Drill) -> None:
 
 @scenario("QuorateFinding", findings=("never-compacted",))
 def the_history_is_never_compacted(drill: Drill) -> None:
-    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}, size=1).start_all()
+    flags = {"quota-backend-bytes": QUOTA_BYTES, "auto-compaction-retention": "0"}
+    cluster = drill.create_cluster(flags, size=1).start_all()
     # The warning begins at half of the quota.
     _write_versions(cluster.nodes[0], "app/state", 0.6 * QUOTA_BYTES)
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_core::{
     Command, StandbyChange,
-    internals::{RevisionSkip, SkipTarget},
+    internals::{Quota, QuotaChange, RevisionSkip, SkipTarget},
 };
 use tokio::time::{advance, sleep};
 
@@ -25,6 +25,16 @@ async fn skip(time: Duration) {
 async fn write_one_percent(server: &RunningNode) -> i64 {
     server.put("key", &"x".repeat(QUOTA_BYTES / 100)).await;
     server.node.store().revision()
+}
+
+/// Limits the bytes under a prefix to the size that the other tests give the store.
+async fn set_quota(server: &RunningNode, prefix: &'static str) {
+    let quota = Quota {
+        prefix: prefix.into(),
+        bytes_max: Some(QUOTA_BYTES as u64),
+        keys_max: None,
+    };
+    server.execute(QuotaChange::Set(quota).to_command()).await;
 }
 
 #[test]
@@ -54,7 +64,7 @@ fn a_member_that_has_just_started_compacts_by_the_recorded_times() {
 #[test]
 fn a_store_keeps_as_much_history_as_fits() {
     simulate_within(YEAR, async |world| {
-        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let flags = format!("--quota-backend-bytes={QUOTA_BYTES}");
         let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
         let server = cluster.bootstrap().await.remove(0);
         let store = server.node.store();
@@ -76,7 +86,7 @@ fn a_store_keeps_as_much_history_as_fits() {
 #[test]
 fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
     simulate_within(YEAR, async |world| {
-        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let flags = format!("--quota-backend-bytes={QUOTA_BYTES}");
         let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
         let server = cluster.bootstrap().await.remove(0);
         let store = server.node.store();
@@ -108,7 +118,7 @@ fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
 #[test]
 fn a_runaway_loop_cannot_discard_the_last_day() {
     simulate_within(YEAR, async |world| {
-        let flags = format!("--compact-when-full --quota-backend-bytes={QUOTA_BYTES}");
+        let flags = format!("--quota-backend-bytes={QUOTA_BYTES}");
         let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
         let server = cluster.bootstrap().await.remove(0);
 
@@ -120,5 +130,85 @@ fn a_runaway_loop_cannot_discard_the_last_day() {
 
         skip(25 * HOUR).await;
         wait_until("a compaction", || server.node.store().compacted() > 0).await;
+    });
+}
+
+#[test]
+fn a_prefix_keeps_as_much_history_as_fits() {
+    simulate_within(YEAR, async |world| {
+        let cluster = TestCluster::new(world, 1, 1);
+        let server = cluster.bootstrap().await.remove(0);
+        let store = server.node.store();
+        set_quota(&server, "key").await;
+
+        for write in 1..=120 {
+            let revision = write_one_percent(&server).await;
+            skip(6 * HOUR).await;
+
+            let kept_writes = revision - store.compacted().max(1);
+            assert!(
+                kept_writes >= write.min(65),
+                "{kept_writes} of {write} are kept"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_prefix_that_is_full_of_current_data_costs_the_others_no_history() {
+    simulate_within(YEAR, async |world| {
+        let cluster = TestCluster::new(world, 1, 1);
+        let server = cluster.bootstrap().await.remove(0);
+        set_quota(&server, "full/").await;
+        let value = "x".repeat(QUOTA_BYTES / 100);
+        for key in 0..90 {
+            server.put(&format!("full/{key}"), &value).await;
+        }
+
+        for _ in 0..12 {
+            server.put("full/counter", "small").await;
+            write_one_percent(&server).await;
+            skip(6 * HOUR).await;
+        }
+        assert!(server.node.store().compacted() <= 0);
+    });
+}
+
+#[test]
+fn a_full_store_keeps_the_history_that_its_archive_lacks() {
+    simulate_within(YEAR, async |world| {
+        let flags = format!("--archive=file:///archive --quota-backend-bytes={QUOTA_BYTES}");
+        let mut cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
+        let server = cluster.bootstrap().await.remove(0);
+        let revision = write_one_percent(&server).await;
+        wait_until("the upload", || {
+            let archive = server.node.archive_and_standby_report().archive;
+            archive.is_some_and(|archive| archive.revision == Some(revision))
+        })
+        .await;
+        server.stop().await;
+
+        // The cluster still has its archive, but this leader uploads nothing.
+        cluster.add_flags(0, "--archive=");
+        let server = cluster.start(0).await;
+        for _ in 0..80 {
+            write_one_percent(&server).await;
+            skip(HOUR).await;
+        }
+        assert!(server.node.store().compacted() <= revision);
+        server.stop().await;
+
+        cluster.add_flags(0, "--archive=file:///archive");
+        let server = cluster.start(0).await;
+        wait_until("the upload", || {
+            let archive = server.node.archive_and_standby_report().archive;
+            archive.is_some_and(|archive| archive.revision > Some(revision))
+        })
+        .await;
+        skip(2 * MINUTE).await;
+        wait_until("a compaction", || {
+            server.node.store().compacted() > revision
+        })
+        .await;
     });
 }

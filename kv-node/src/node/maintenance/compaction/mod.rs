@@ -4,6 +4,7 @@
 //! node's own running time ([`observed`]). Neither depends on how long this node has been a member,
 //! or on a single reading of a wall clock, so a wrong clock can only delay a compaction.
 
+mod full_prefix;
 pub(crate) mod observed;
 mod when_full;
 
@@ -20,31 +21,49 @@ pub(crate) use self::when_full::KEPT_PERIOD;
 use super::retention::Retention;
 use crate::{
     consensus::raft::leader::Leader,
-    node::Node,
+    node::{Node, change_stream::ArchiveAndStandbyOptions},
     runtime::{blocking::spawn_blocking, wall_clock::UnixClock},
 };
 
 /// Minimum time between writes to [`SAMPLES_FILE`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// With [`CompactionPolicy::WhenFull`], history is discarded while at least this much of a quota is
+/// used. The rest is for the writes of a day, and keeps the usage below the level at which `status`
+/// warns.
+const FULL_PERCENT: u64 = 75;
+/// One step of that policy discards this fraction of the store's revisions, or of a prefix's quota.
+const STEP_DIVISOR: u64 = 20;
+
+/// The usage from which a quota counts as nearly full.
+fn full_level(quota_bytes: u64) -> u64 {
+    quota_bytes / 100 * FULL_PERCENT + quota_bytes % 100 * FULL_PERCENT / 100
+}
 
 /// When history is discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CompactionPolicy {
     /// As soon as it is beyond the retention, as in etcd.
     Retention(Retention),
-    /// Only when the store is nearly full.
+    /// Only when the store or a prefix is nearly at its quota.
     WhenFull,
 }
 
 /// Proposes compactions while this node leads.
-pub(crate) async fn run(node: Node, policy: CompactionPolicy, dir: PathBuf, unix_time: UnixClock) {
+pub(crate) async fn run(
+    node: Node,
+    policy: CompactionPolicy,
+    options: ArchiveAndStandbyOptions,
+    dir: PathBuf,
+    unix_time: UnixClock,
+) {
     match policy {
         CompactionPolicy::Retention(retention) => {
             run_on_schedule(Compactor::new(node, retention, &dir, unix_time).await).await
         }
         CompactionPolicy::WhenFull => {
             let retention = Retention::Period(KEPT_PERIOD);
-            when_full::run(Compactor::new(node, retention, &dir, unix_time).await).await
+            let compactor = Compactor::new(node, retention, &dir, unix_time).await;
+            when_full::run(compactor, options).await
         }
     }
 }
