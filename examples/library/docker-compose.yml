@@ -38,8 +38,6 @@ services:
 
   node:
     <<: *common
-    environment:
-      QUORATE_COMPACT_WHEN_FULL: "true"
     command:
       - quorate
       - node
@@ -64,6 +62,7 @@ services:
     command:
       - quorate
       - balancer
+      - --listen-client=0.0.0.0:2379
       - --seed=node:2379
       - --web-routes
       - --web-files=/=/usr/local/share/library

@@ -17,7 +17,7 @@ use crate::balancer::{Balancer, StartError};
 use crate::check::CheckTiming;
 use crate::config::{ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
 use crate::flags::args::{Args, Options};
-use crate::flags::public::{ExplicitAddresses, PublicFlags};
+use crate::flags::public::PublicFlags;
 use crate::flags::tls::ClientRestrictions;
 use crate::flags::{AllFlags, PortFlags};
 use crate::telemetry::access_log::AccessLog;
@@ -143,13 +143,13 @@ impl Flags {
     fn into_all_flags(self) -> AllFlags {
         let Flags { args, options } = self;
         AllFlags {
-            explicit_addresses: ExplicitAddresses::default(),
             args,
             options,
             ports: PortFlags::default(),
             client_restrictions: ClientRestrictions::default(),
             public: PublicFlags::default(),
             take_over: false,
+            allow_anonymous_clients: false,
         }
     }
 }

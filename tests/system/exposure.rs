@@ -1,8 +1,8 @@
-//! The warnings of servers that let other machines use a store without credentials.
+//! Servers that would let other machines use a store without credentials warn, or refuse to start.
 
 use quorate_harness::{
     Cluster, DEADLINE, Execute, Launcher, Process, client_command, enable_auth, eventually,
-    reserve_ports,
+    quorate, reserve_ports,
 };
 
 const WARNING: &str = "authentication is disabled";
@@ -48,6 +48,71 @@ async fn balancer_warns_only_if_it_opens_a_store_without_authentication() {
     assert_no_warning(&cluster, "local", "127.0.0.1").await;
     enable_auth(&cluster.endpoints(), &[]).await;
     assert_no_warning(&cluster, "protected", "0.0.0.0").await;
+}
+
+#[tokio::test]
+async fn balancer_lends_its_certificate_to_other_machines_only_if_that_is_confirmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut certs = quorate();
+    certs.arg("certs").arg(dir.path()).run().assert_success();
+
+    let port = reserve_ports(3);
+    let file = |name: &str| dir.path().join(name).display().to_string();
+    let arguments = |ip: &str, flags: &[String]| {
+        let common = [
+            "balancer".to_owned(),
+            format!("--seed=https://127.0.0.1:{}", port + 2),
+            format!("--listen-client={ip}:{port}"),
+            format!("--listen-stats=127.0.0.1:{}", port + 1),
+            format!("--backend-cacert={}", file("client-ca.pem")),
+            format!("--backend-cert={}", file("client.pem")),
+            format!("--backend-key={}", file("client-key.pem")),
+        ];
+        [&common, flags].concat()
+    };
+    let tls = [
+        format!("--cert-file={}", file("server.pem")),
+        format!("--key-file={}", file("server-key.pem")),
+        format!("--trusted-ca-file={}", file("client-ca.pem")),
+    ];
+    let confirmation = ["--allow-anonymous-clients".to_owned()];
+
+    for flags in [&[], &tls[..2]] {
+        let refused = quorate().args(arguments("0.0.0.0", flags)).run();
+        refused.assert_failure(1, &confirmation[0]);
+    }
+
+    for (name, ip, flags) in [
+        ("local", "127.0.0.1", &[][..]),
+        ("protected", "0.0.0.0", &tls),
+        ("confirmed", "0.0.0.0", &confirmation),
+    ] {
+        let mut balancer = Process::start(name, dir.path(), arguments(ip, flags));
+        eventually("the balancer runs", || async {
+            let url = format!("http://127.0.0.1:{}/livez", port + 1);
+            let mut health = quorate();
+            health
+                .args(["health", &url])
+                .run_async()
+                .await
+                .into_result()
+        })
+        .await;
+        balancer.terminate(DEADLINE).await;
+    }
+}
+
+#[test]
+fn balancer_refuses_to_serve_the_public_without_the_limits_that_a_variable_asks_for() {
+    let port = reserve_ports(3);
+    quorate()
+        .arg("balancer")
+        .arg(format!("--web-seed=127.0.0.1:{}", port + 2))
+        .arg(format!("--listen-http=0.0.0.0:{port}"))
+        .arg(format!("--listen-stats=127.0.0.1:{}", port + 1))
+        .env("QUORATE_PUBLISH", format!("0.0.0.0:{port}"))
+        .run()
+        .assert_failure(1, "QUORATE_PUBLISH is a setting of docker-compose.yml");
 }
 
 #[tokio::test]

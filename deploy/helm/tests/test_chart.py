@@ -67,6 +67,13 @@ class Values(unittest.TestCase):
     def test_a_misspelt_value_is_refused(self):
         self.assertIn("secureTransprot", dry_run_install("auth.client.secureTransprot=true").stderr)
 
+    def test_compaction_when_full_is_set_only_to_turn_it_off(self) -> None:
+        variable = "QUORATE_COMPACT_WHEN_FULL"
+        for value, expected in [("true", []), ("null", []), ("false", ["false"])]:
+            rendered = dry_run_install(f"compactWhenFull={value}").stdout
+            self.assertIn("kind: StatefulSet", rendered)
+            self.assertEqual(re.findall(rf'{variable}, value: "(\w+)"', rendered), expected)
+
     def test_ineffective_or_risky_values_cause_warnings(self):
         notes = dry_run_install(
             "persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x"
@@ -479,14 +486,22 @@ class Scripts(unittest.TestCase):
         program.chmod(0o755)
 
         self.assertEqual(
-            exported_settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"}
+            exported_settings("web", "10.0.0.5"),
+            {"WEB_ADVERTISE": "http://10.0.0.5:3000", "WEB_LISTEN": "0.0.0.0:3000"},
         )
         self.assertEqual(
             exported_settings("web", "fd00::5"),
             {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"},
         )
 
-        self.assertEqual(exported_settings("balancer", "10.0.0.5"), {})
+        self.assertEqual(
+            exported_settings("balancer", "10.0.0.5"),
+            {
+                "LISTEN_CLIENT": "0.0.0.0:2379",
+                "LISTEN_HTTP": "0.0.0.0:8080",
+                "LISTEN_STATS": "0.0.0.0:8404",
+            },
+        )
         # An address that the user has configured ("own") is not overridden.
         listens = {"LISTEN_CLIENT": "[::]:2379", "LISTEN_HTTP": "own", "LISTEN_STATS": "[::]:8404"}
         self.assertEqual(

@@ -39,6 +39,27 @@ pub enum StartError {
         /// The error returned by the system.
         source: io::Error,
     },
+    /// The balancer would lend its certificate to clients on other machines that have none.
+    #[error(
+        "anyone who can reach {addr} (--listen-client) would use the store with the certificate in \
+         --backend-cert: require client certificates with --cert-file, --key-file and \
+         --trusted-ca-file, or confirm this with --allow-anonymous-clients"
+    )]
+    AnonymousClients {
+        /// The address for clients of the store.
+        addr: SocketAddr,
+    },
+    /// A variable asks for a protection that the site would lack.
+    #[error(
+        "{variable} is a setting of docker-compose.yml, and would not protect this site: use \
+         {flags} instead, or unset the variable"
+    )]
+    ComposeVariable {
+        /// The variable's name.
+        variable: &'static str,
+        /// The flags that have its effect.
+        flags: &'static str,
+    },
 }
 
 fn describe_bind_error(flag: &str, error: &io::Error) -> String {

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::error::StartError;
+pub(crate) use self::exposure::is_exposed;
 use self::handover::Succession;
 use self::sockets::{BoundListeners, BoundPool, BoundPort};
 use crate::backend::Kind;
@@ -171,7 +172,7 @@ fn prepare_proxy(
     if kind == Kind::Web {
         health.set_listener(&pool, &routes);
     }
-    if kind == Kind::Node && exposure::is_exposed(listen, config.tls.as_ref()) {
+    if kind == Kind::Node && is_exposed(listen, config.tls.as_ref()) {
         let warning = exposure::warn_if_open(listen, Arc::clone(&pool));
         tasks
             .tracker

@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(
         long,
         value_name = "ADDR:PORT",
-        default_value = "0.0.0.0:2379",
+        default_value = "127.0.0.1:2379",
         env = "QUORATE_LISTEN_CLIENT"
     )]
     pub listen_client: SocketAddr,
@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(
         long,
         value_name = "ADDR:PORT",
-        default_value = "0.0.0.0:8404",
+        default_value = "127.0.0.1:8404",
         env = "QUORATE_LISTEN_STATS"
     )]
     pub listen_stats: SocketAddr,

@@ -3,6 +3,7 @@
 //! A seed is a configured host and port from which the balancer discovers backends.
 
 pub(crate) mod args;
+mod guards;
 pub(crate) mod public;
 pub(crate) mod tls;
 
@@ -21,7 +22,7 @@ use crate::balancer::StartError;
 use crate::check::CheckTiming;
 use crate::config::{Handover, ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
 use crate::flags::args::{Args, Options};
-use crate::flags::public::{ExplicitAddresses, PublicFlags};
+use crate::flags::public::PublicFlags;
 use crate::flags::tls::ClientRestrictions;
 use crate::upstream::Limits;
 use crate::upstream::login::Login;
@@ -36,8 +37,6 @@ const SITE_CERTIFICATE: &str = "site_certificate";
 #[command(mut_arg("redirect_http", |flag| flag.requires(Resettable::Reset).requires(SITE_CERTIFICATE)))]
 pub struct AllFlags {
     #[command(flatten)]
-    pub(crate) explicit_addresses: ExplicitAddresses,
-    #[command(flatten)]
     pub(crate) args: Args,
     // Otherwise the last heading of `args` would continue.
     #[command(flatten, next_help_heading = None)]
@@ -50,6 +49,10 @@ pub struct AllFlags {
     pub(crate) take_over: bool,
     #[command(flatten)]
     pub(crate) client_restrictions: ClientRestrictions,
+    /// Let clients on other machines use the store without a certificate, although the balancer
+    /// presents --backend-cert on their behalf.
+    #[arg(long, env = "QUORATE_ALLOW_ANONYMOUS_CLIENTS", help_heading = "TLS")]
+    pub(crate) allow_anonymous_clients: bool,
     #[command(flatten)]
     pub(crate) public: PublicFlags,
 }
@@ -82,6 +85,7 @@ impl AllFlags {
                 Handover::FromDraining
             };
             let mut settings = self.into_settings()?;
+            guards::ensure_no_ignored_protection(&settings, |name| std::env::var(name).ok())?;
             settings.newer.handover = handover;
 
             // A balancer that is stopped before it has taken over leaves the other one running.
@@ -98,15 +102,16 @@ impl AllFlags {
     /// Reads the certificates and the password, and opens the access log.
     pub(crate) fn into_settings(self) -> Result<Settings, StartError> {
         let AllFlags {
-            explicit_addresses,
-            mut args,
+            args,
             options,
             ports,
             take_over: _,
             client_restrictions,
+            allow_anonymous_clients,
             public,
         } = self;
-        public.restrict_private_listeners(&mut args, explicit_addresses);
+        let needs_client_certificates =
+            guards::has_node_certificate(&args) && !allow_anonymous_clients;
 
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
         let [node_listener_tls, web_listener_tls] =
@@ -144,7 +149,7 @@ impl AllFlags {
             files: args.web_files,
         };
 
-        Ok(Settings {
+        let settings = Settings {
             nodes: Some(nodes).filter(PoolConfig::is_enabled),
             web: Some(web).filter(PoolConfig::is_enabled),
             stats: args.listen_stats,
@@ -195,7 +200,11 @@ impl AllFlags {
                 requests_per_client: public.requests_per_client(),
                 handover: Handover::Disabled,
             },
-        })
+        };
+        if needs_client_certificates {
+            guards::ensure_no_anonymous_clients(&settings)?;
+        }
+        Ok(settings)
     }
 }
 
@@ -296,9 +305,9 @@ mod tests {
     }
 
     #[test]
-    fn a_public_site_keeps_the_other_listeners_private_unless_they_are_chosen() {
+    fn the_store_and_the_statistics_are_private_unless_their_addresses_are_chosen() {
         for (line, expected) in [
-            ("", "0.0.0.0:8080 0.0.0.0:2379 0.0.0.0:8404 None"),
+            ("", "0.0.0.0:8080 127.0.0.1:2379 127.0.0.1:8404 None"),
             (
                 "--public",
                 "0.0.0.0:8080 127.0.0.1:2379 127.0.0.1:8404 Some(30)",
@@ -322,6 +331,29 @@ mod tests {
                 web.listen, nodes.listen, settings.stats, settings.newer.writes_per_minute
             );
             assert_eq!(observed, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_variable_of_compose_is_refused_if_the_site_lacks_its_protection() {
+        for (name, value, flags, is_refused) in [
+            ("QUORATE_PUBLISH", "0.0.0.0:80", "", true),
+            ("QUORATE_PUBLISH", "", "", false),
+            ("QUORATE_PUBLISH", "0.0.0.0:80", "--public", false),
+            ("QUORATE_PUBLISH", ":80", "--listen-http [::1]:80", false),
+            ("QUORATE_SITE_CERTS", "/site", "--public", true),
+            ("QUORATE_BIND", "127.0.0.1", "", true),
+            ("QUORATE_BIND", "10.0.0.1", "", true),
+            ("QUORATE_BIND", "[::]", "", false),
+            ("QUORATE_BIND", "fd::1", "--listen-http [fd::1]:1", false),
+        ] {
+            let line = format!("--web-seed w {flags}");
+            let args: Vec<&str> = line.split_whitespace().collect();
+            let settings = parse(&args).unwrap().into_settings().unwrap();
+
+            let variable = |wanted: &str| (wanted == name).then(|| value.to_owned());
+            let result = guards::ensure_no_ignored_protection(&settings, variable);
+            assert_eq!(result.is_err(), is_refused, "{name}={value} {flags}");
         }
     }
 

@@ -1,14 +1,9 @@
 //! `--public`, and the flags whose defaults it changes.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Command, FromArgMatches};
 use kv_tls::{ServerFiles, ServerTls, TlsError, internals::FlagNames};
-
-use crate::flags::args::Args;
 
 /// Enough for a school class behind one address to send a form at once.
 const PUBLIC_WRITES_PER_MINUTE: u32 = 30;
@@ -30,7 +25,7 @@ const SITE_TLS_FLAGS: FlagNames = FlagNames {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct PublicFlags {
     /// Protect a site that anyone can reach: limit the writes and concurrent requests of each
-    /// client on --listen-http, and make --listen-client and --listen-stats default to 127.0.0.1.
+    /// client on --listen-http.
     #[arg(long, env = "QUORATE_PUBLIC", help_heading = HEADING)]
     public: bool,
     /// On --listen-http, allow each client address this many requests per minute other than GET,
@@ -47,19 +42,6 @@ pub(crate) struct PublicFlags {
 }
 
 impl PublicFlags {
-    /// Moves the listeners for the store and the statistics to the loopback address, if the site is
-    /// public and the user has not chosen their addresses.
-    pub(crate) fn restrict_private_listeners(&self, args: &mut Args, explicit: ExplicitAddresses) {
-        let restrict = |address: &mut SocketAddr, is_explicit: bool| {
-            if self.public && !is_explicit {
-                address.set_ip(Ipv4Addr::LOCALHOST.into());
-            }
-        };
-
-        restrict(&mut args.listen_client, explicit.has_listen_client);
-        restrict(&mut args.listen_stats, explicit.has_listen_stats);
-    }
-
     /// `None` if writes are not limited.
     pub(crate) fn writes_per_minute(&self) -> Option<NonZeroU32> {
         let default = self.public.then_some(PUBLIC_WRITES_PER_MINUTE);
@@ -84,44 +66,5 @@ impl PublicFlags {
             client_cert_auth,
         )?;
         files.map(ServerTls::load).transpose()
-    }
-}
-
-/// Which addresses come from a flag or a variable. The released [`Args`] cannot tell them from
-/// their defaults. Parsing `Args` removes its values from the matches, so this field must precede
-/// it.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ExplicitAddresses {
-    has_listen_client: bool,
-    has_listen_stats: bool,
-}
-
-impl clap::Args for ExplicitAddresses {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
-
-impl FromArgMatches for ExplicitAddresses {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is_explicit = |id| {
-            matches!(
-                matches.value_source(id),
-                Some(ValueSource::CommandLine | ValueSource::EnvVariable)
-            )
-        };
-        Ok(ExplicitAddresses {
-            has_listen_client: is_explicit("listen_client"),
-            has_listen_stats: is_explicit("listen_stats"),
-        })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
     }
 }

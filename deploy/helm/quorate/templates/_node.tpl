@@ -20,8 +20,8 @@
 {{- if ne $level "info" }}
 - {name: QUORATE_LOG_LEVEL, value: {{ quote $level }}}
 {{- end }}
-{{- if .Values.compactWhenFull }}
-- {name: QUORATE_COMPACT_WHEN_FULL, value: "true"}
+{{- if eq (toString .Values.compactWhenFull) "false" }}
+- {name: QUORATE_COMPACT_WHEN_FULL, value: "false"}
 {{- end }}
 {{- range $name, $value := dict "AUTO_COMPACTION_MODE" .Values.autoCompactionMode "AUTO_COMPACTION_RETENTION" .Values.autoCompactionRetention "INITIAL_CLUSTER_TOKEN" .Values.initialClusterToken }}
 {{- if $value }}
