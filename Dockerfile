@@ -56,6 +56,8 @@ RUN set -e; cd /usr/local/bin; quorate --version; \
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
 USER 10001:10001
 WORKDIR /var/lib/quorate
+# A container's name can resolve to an IPv6 address, so a node that listens on 0.0.0.0 accepts those connections too.
+ENV QUORATE_IPV4_ONLY=false
 # The health check of a node; docker-compose.yml contains those of the other parts. The image does not need curl.
 HEALTHCHECK --interval=3s --timeout=4s --start-period=30s --retries=3 \
     CMD ["quorate", "health", "http://127.0.0.1:2379/readyz"]

@@ -55,8 +55,7 @@ services:
     <<: *quorate
     environment:
       USE_CONTAINER_NAME: "true"
-      # Discards the oldest history before the store fills up. Unlike the flag, the variable lets an earlier release start.
-      QUORATE_COMPACT_WHEN_FULL: ${QUORATE_COMPACT_WHEN_FULL:-true}
+      QUORATE_COMPACT_WHEN_FULL: ${QUORATE_COMPACT_WHEN_FULL:-}
     # All replicas have the same command. Each derives its name and addresses from its container, and `kv-node` resolves
     # to all replicas. A replica cannot know whether it is stopped temporarily or scaled away. Therefore it leaves the
     # cluster when it stops, unless too few voters would remain, and joins again when it is restarted.
@@ -109,14 +108,26 @@ services:
       - sh
       - -c
       - |
-        refuse() { echo "error: QUORATE_PUBLISH is for publishing only the form, but $$1" >&2; exit 2; }
+        refuse() { echo "error: $$*" >&2; exit 2; }
+        is_swarm() { case $$SWARM_TASK in *.Task.ID*) return 1 ;; esac; }
+        address=0.0.0.0
+        if is_swarm; then
+          # Swarm publishes every port on all addresses, through its ingress network. The host name has the address in the
+          # stack's own network instead, which only the other services reach.
+          case $$BIND in
+            127.* | ::1 | "[::1]") address=$$(getent -s files ahostsv4 "$$(uname -n)"); address=$${address%% *} ;;
+            *[1-9a-fA-F]*) refuse "Swarm would open the store on all addresses, not only on QUORATE_BIND=$$BIND. Remove it, or set it to 0.0.0.0." ;;
+          esac
+        fi
+        export QUORATE_LISTEN_CLIENT="$$address:2379" QUORATE_LISTEN_STATS="$$address:8404"
         if [ -n "$$PUBLISH" ]; then
-          case $$SWARM_TASK in *.Task.ID*) ;; *) refuse "Swarm publishes the store on all addresses." ;; esac
+          ! is_swarm || refuse "QUORATE_PUBLISH limits each visitor, but Swarm hides their addresses."
+          but="QUORATE_PUBLISH is for publishing only the form, but"
           case $$BIND in
             127.* | ::1 | "[::1]") ;;
-            "$${PUBLISH%:*}") refuse "QUORATE_BIND=$$BIND opens the store on the same address. Remove QUORATE_BIND." ;;
+            "$${PUBLISH%:*}") refuse "$$but QUORATE_BIND=$$BIND opens the store on the same address. Remove QUORATE_BIND." ;;
             *[1-9a-fA-F]*) ;;
-            *) refuse "QUORATE_BIND=$$BIND opens the store on all addresses. Remove QUORATE_BIND." ;;
+            *) refuse "$$but QUORATE_BIND=$$BIND opens the store on all addresses. Remove QUORATE_BIND." ;;
           esac
           set -- "$$@" --public
         fi
@@ -128,9 +139,7 @@ services:
       - sh
     command:
       - balancer
-      - --listen-client=0.0.0.0:2379
       - --listen-http=0.0.0.0:8080
-      - --listen-stats=0.0.0.0:8404
       - --seed=kv-node:2379
       - --web-service=webapp
     ports:
@@ -146,7 +155,7 @@ services:
       - ${QUORATE_SITE_CERTS:-no-site-certs}:/etc/quorate/site:ro
     healthcheck:
       <<: *check
-      test: ["CMD", "quorate", "health", "http://127.0.0.1:8404/${QUORATE_HEALTH:-readyz}"]
+      test: ["CMD", "quorate", "health", "http://loadbalancer:8404/${QUORATE_HEALTH:-readyz}"]
 
   webapp:
     <<: *quorate

@@ -1,4 +1,4 @@
-//! The scripts that build the image. These tests start no containers.
+//! The scripts that build the image, and its entrypoint. These tests start no containers.
 //!
 //! The skeleton is the workspace with empty source files, from which Docker caches the
 //! dependencies.
@@ -126,6 +126,39 @@ fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
         dependency_tree(dir.path()),
         dependency_tree(Path::new(ROOT))
     );
+}
+
+#[test]
+fn the_entrypoint_opens_only_the_ports_that_other_containers_need() {
+    const CLIENT: &str = "ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379";
+    const BALANCER: &str = "QUORATE_LISTEN_CLIENT=0.0.0.0:2379 QUORATE_LISTEN_STATS=0.0.0.0:8404";
+    let member: &str = &format!("{CLIENT} ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380");
+
+    let dir = tempfile::tempdir().unwrap();
+    for program in ["quorate", "loadbalancer"] {
+        let script = "#!/bin/sh\nenv | grep _LISTEN | sort | xargs";
+        write_old_executable(&dir.path().join(program), script);
+    }
+
+    for (variables, arguments, expected) in [
+        ("", "", CLIENT),
+        ("ETCD_INITIAL_CLUSTER=a=http://localhost:2380", "", CLIENT),
+        ("ETCD_INITIAL_CLUSTER=a=http://a:2380", "", member),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS=http://a:2380", "", member),
+        ("QUORATE_JOIN=a", "", member),
+        ("", "balancer", BALANCER),
+        ("", "quorate balancer", BALANCER),
+        ("QUORATE_PUBLIC=false", "loadbalancer", BALANCER),
+        ("QUORATE_PUBLIC=true", "balancer", ""),
+        ("", "balancer --public", ""),
+        ("", "web", "QUORATE_WEB_LISTEN=0.0.0.0:3000"),
+        ("", "web --public", ""),
+    ] {
+        let line = format!(
+            r#"env -i PATH="$PWD:$PATH" {variables} sh "{ROOT}/deploy/docker/entrypoint" {arguments}"#
+        );
+        assert_eq!(run_shell(dir.path(), &line).trim(), expected, "{line}");
+    }
 }
 
 /// Runs scripts/image as on macOS, with a Docker that only prints its arguments.

@@ -3,7 +3,7 @@
 //! One test has all steps, because each project costs an image and a start.
 
 use std::fs::{self, Permissions};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -203,13 +203,34 @@ fn assert_balancer_refuses_to_publish_the_store(project: &ComposeProject) {
         ("BIND=0.0.0.0", "opens the store on all addresses"),
         ("BIND=[::]", "opens the store on all addresses"),
         ("BIND=192.0.2.1", "opens the store on the same address"),
-        ("SWARM_TASK=k3j5", "Swarm publishes the store"),
+        ("SWARM_TASK=k3j5", "Swarm hides their addresses"),
     ] {
         let mut run = project.command(&["run", "--rm", "--no-deps", "-T"]);
         run.args(["-e", "PUBLISH=192.0.2.1:443", "-e", variable]);
         run.args(["loadbalancer", "balancer", "--help"]);
         run.run().assert_failure(2, cause);
     }
+}
+
+/// Swarm's published ports lead to another address of the container than its host name does.
+fn assert_swarm_opens_the_store_only_on_request(project: &ComposeProject) {
+    let run_as_task = |bind: &str| {
+        let mut run = project.command(&["run", "--rm", "--no-deps", "-T"]);
+        run.args(["-e", "SWARM_TASK=k3j5", "-e", "PUBLISH=", "-e", bind]);
+        // The help shows the values of the variables.
+        run.args(["loadbalancer", "balancer", "--help"]).run()
+    };
+
+    for (bind, is_open) in [("BIND=127.0.0.1", false), ("BIND=0.0.0.0", true)] {
+        let help = run_as_task(bind).assert_success();
+        for variable in ["QUORATE_LISTEN_CLIENT=", "QUORATE_LISTEN_STATS="] {
+            let (_, rest) = help.split_once(variable).unwrap();
+            let address: SocketAddr = rest.split(']').next().unwrap().parse().unwrap();
+            assert_eq!(address.ip().is_unspecified(), is_open, "{bind}: {address}");
+            assert!(!address.ip().is_loopback(), "{bind}: {address}");
+        }
+    }
+    run_as_task("BIND=192.0.2.1").assert_failure(2, "Swarm would open the store on all addresses");
 }
 
 async fn wait_for_printed_https_address(project: &ComposeProject) {
@@ -257,6 +278,7 @@ async fn update_keeps_the_replicas_rolls_back_and_publishes_only_the_form() {
     assert_site_is_protected(&site).await;
     assert_store_is_private(&project);
     assert_balancer_refuses_to_publish_the_store(&project);
+    assert_swarm_opens_the_store_only_on_request(&project);
     wait_for_printed_https_address(&project).await;
 
     // A renewed certificate needs no restart, and a second update has nothing to do.

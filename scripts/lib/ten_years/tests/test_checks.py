@@ -42,10 +42,10 @@ class StaleMetricsTest(unittest.TestCase):
 
 
 class SettingsTest(unittest.TestCase):
-    def test_compose_compacts_when_full(self):
+    def test_compose_keeps_the_default_compaction(self):
         settings = node_settings("compose")
 
-        self.assertEqual(settings["compact-when-full"], "true")
+        self.assertNotIn("compact-when-full", settings)
         self.assertEqual(settings["reap-after"], "10m")
         self.assertNotIn("join", settings)
 
