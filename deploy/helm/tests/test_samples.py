@@ -1,4 +1,4 @@
-"""The samples for Helm and Kustomize apply revocation lists, which the manual puts in secrets."""
+"""The samples for Helm and Kustomize apply revocation lists, and create no cluster unasked."""
 
 import unittest
 
@@ -18,6 +18,18 @@ def secret_command(page: str, secret: str) -> str:
     return next(line for line in lines if line.lstrip().startswith(f"secret {secret} "))
 
 
+def kustomize(folder: str) -> str:
+    return stdout_of([programs.kubernetes() / "kubectl", "kustomize", ROOT / folder])
+
+
+class EmptyVolumes(unittest.TestCase):
+    def test_no_overlay_lets_nodes_create_a_cluster(self) -> None:
+        for overlay in ["base", "single", "example"]:
+            rendered = kustomize(f"deploy/kubernetes/{overlay}")
+            self.assertIn("QUORATE_JOIN", rendered)
+            self.assertNotIn("BOOTSTRAP_EXPECT", rendered)
+
+
 class RevocationLists(unittest.TestCase):
     def test_the_production_values_name_both_lists(self) -> None:
         values = CHART.parent / "examples/production.yaml"
@@ -35,9 +47,7 @@ class RevocationLists(unittest.TestCase):
             self.assertIn(f"{kind}-crl", secret_command("helm.md", f"quorate-{kind}-tls"))
 
     def test_the_example_overlay_names_both_lists(self) -> None:
-        rendered = stdout_of(
-            [programs.kubernetes() / "kubectl", "kustomize", ROOT / "deploy/kubernetes/example"]
-        )
+        rendered = kustomize("deploy/kubernetes/example")
 
         nodes = manifest_of(rendered, "StatefulSet", "name: kv-node")
         balancers = manifest_of(rendered, "Deployment", "name: loadbalancer")

@@ -72,9 +72,9 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             # Since Kubernetes 1.35, pods have this label.
             - {name: QUORATE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            # Nodes with empty volumes wait, instead of creating a cluster that is empty but looks healthy.
+            # docs/operating/kubernetes.md has the command that creates the cluster.
             - {name: QUORATE_JOIN, value: kv-node}
-            - {name: QUORATE_BOOTSTRAP_EXPECT, value: "3"}
-            - {name: QUORATE_COMPACT_WHEN_FULL, value: "true"}
             - {name: QUORATE_DATA_DIR, value: /var/lib/quorate}
             # A member that was removed, such as by scaling down, can then join again with its old volume.
             - {name: QUORATE_SHARED_DATA_DIR, value: "true"}

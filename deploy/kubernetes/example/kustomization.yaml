@@ -3,7 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quorate
 resources: [../base]
-components: [../front, ../tls, ../revocation, ../bootstrap-once]
+components: [../front, ../tls, ../revocation]
 images:
   - {name: quorate, newName: quorate, newTag: latest}
 replicas:
