@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 /// A log that is larger than this is renamed to `NAME.log.1` at the next start.
 const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
+/// The directory of the archive. The nodes do not create it.
+pub(super) const ARCHIVE_DIR: &str = "archive";
 
 /// The settings that must not change while the data is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +65,7 @@ impl DataDir {
             ephemeral: false,
             _lock: lock,
         }
-        .create_log_dir()
+        .create_subdirectories()
     }
 
     /// Creates a new directory below the system's temporary directory.
@@ -85,7 +87,7 @@ impl DataDir {
             ephemeral: true,
             _lock: lock,
         }
-        .create_log_dir()
+        .create_subdirectories()
     }
 
     /// The absolute path of the directory.
@@ -128,9 +130,11 @@ impl DataDir {
         rotate_if_large_and_open(&path).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    fn create_log_dir(self) -> anyhow::Result<DataDir> {
-        let logs = self.path.join("logs");
-        fs::create_dir_all(&logs).with_context(|| unwritable_message(&logs))?;
+    fn create_subdirectories(self) -> anyhow::Result<DataDir> {
+        for name in ["logs", ARCHIVE_DIR] {
+            let dir = self.path.join(name);
+            private::create_dir(&dir).with_context(|| unwritable_message(&dir))?;
+        }
         Ok(self)
     }
 }
@@ -157,7 +161,7 @@ fn is_demo_file(name: &str) -> bool {
     let is_node = name
         .strip_prefix('n')
         .is_some_and(|number| number.parse::<u16>().is_ok());
-    name.starts_with("demo.") || name == "logs" || name == "archive" || is_node
+    name.starts_with("demo.") || name == "logs" || name == ARCHIVE_DIR || is_node
 }
 
 fn unwritable_message(path: &Path) -> String {

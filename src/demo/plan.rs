@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use kv_process::child::NodeFlags;
 
+use super::data::ARCHIVE_DIR;
 use crate::certs::Certs;
 
 /// Maximum number of nodes: the default port of a seventh node would be 72379, which is not a valid
@@ -223,7 +224,7 @@ pub(crate) fn switch_to_join_flags(args: &mut Vec<String>) {
 
 /// The archive of a demo, unless its path cannot be expressed as a URL.
 pub(crate) fn archive_url(data_dir: &Path) -> Option<String> {
-    kv_archive::Archive::url_of(&data_dir.join("archive"))
+    kv_archive::Archive::url_of(&data_dir.join(ARCHIVE_DIR))
 }
 
 fn node_spec(ports: &Ports, index: usize, data_dir: &Path, certs: Option<&Certs>) -> ChildSpec {
@@ -248,7 +249,6 @@ fn node_spec(ports: &Ports, index: usize, data_dir: &Path, certs: Option<&Certs>
 
     let mut args = vec!["node".to_owned()];
     args.extend(flags.arguments());
-    args.push("--compact-when-full".to_owned());
     if let Some(certs) = certs {
         args.extend(certs.node_flags());
     }
@@ -413,7 +413,7 @@ mod tests {
              --advertise-client-urls http://127.0.0.1:5020 --listen-peer-urls http://127.0.0.1:5021 \
              --initial-advertise-peer-urls http://127.0.0.1:5021 \
              --initial-cluster n1=http://127.0.0.1:5011,n2=http://127.0.0.1:5021 --initial-cluster-state new \
-             --compact-when-full --archive=file:///data/archive --archive-retention=1h"
+             --archive=file:///data/archive --archive-retention=1h"
         );
     }
 }
