@@ -84,7 +84,7 @@ const AUTH_COMMANDS: Commands<'static> = &[
     ("user add", "ann --no-password"),
     ("role add", "root"),
     ("role add", "staff"),
-    ("role grant-permission", "staff readwrite a z"),
+    ("role grant-permission", "staff readwrite a z --range"),
     ("user grant-role", "root root"),
     ("user grant-role", "ann staff"),
     ("user get", "ann"),

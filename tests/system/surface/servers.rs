@@ -79,6 +79,8 @@ impl Node {
     /// Starts a node. In the flags, `{dir}` stands for its folder.
     pub(super) async fn start(flags: &str) -> Node {
         let dir = tempfile::tempdir().unwrap();
+        // A node does not create the directory that `ARCHIVE_FLAG` names.
+        std::fs::create_dir(dir.path().join("archive")).unwrap();
         let client_address = free_address();
         let peer_address = free_address();
         let args = format!(
