@@ -1,7 +1,7 @@
 // Shows the scheduled backups, the archive and the standby. Takes a backup and saves it on this
 // computer.
 
-import { decodeBytes, reason, Refused, stream } from "./api.js";
+import { decodeBytes, etcd, isAboutLogin, isDenied, reason, Refused, stream } from "./api.js";
 import { archiveCard, RESTORE_FLAGS, standbyCard } from "./archive.js";
 import { clusterTime } from "./clock.js";
 import { bytes, command, h, number, put, saveFile, say, setBusy, setCommand } from "./dom.js";
@@ -19,7 +19,8 @@ const OTHER_SETTINGS = "A backup contains no settings. Add those of the old node
 export function open(root, app) {
   const state = h("p", { role: "status" });
   const size = h("span", {});
-  const button = h("button", { type: "button", onclick: save }, "Save a backup");
+  const button = h("button", { type: "button", onclick: () => save({ allowStale: false }) }, "Save a backup");
+  const staleButton = h("button", { type: "button", hidden: true, onclick: () => save({ allowStale: true }) }, "Save what this node has");
   const schedule = scheduleCard();
   const archive = archiveCard();
   const standby = standbyCard();
@@ -29,12 +30,26 @@ export function open(root, app) {
     schedule.element,
     archive.element,
     standby.element,
-    h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
+    h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, staleButton, command("quorate snapshot save backup.db")), state),
     h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), restoreCommand, h("p", {}, WHY_SKIP), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS), h("p", {}, OTHER_SETTINGS)),
   );
 
-  async function save() {
+  /** The cluster's revision, from a linearizable read: a node sends its backup without asking the others. */
+  async function currentRevision() {
+    try {
+      const { header } = await etcd("kv/range", { key: btoa("\0"), count_only: true });
+      return BigInt(header.revision);
+    } catch (error) {
+      if (!(error instanceof Refused) || isDenied(error) || isAboutLogin(error)) throw error;
+      staleButton.hidden = false;
+      throw new Refused(0, { message: `Nothing was saved, because this node may lack the latest writes. ${reason(error)}` });
+    }
+  }
+
+  async function save({ allowStale }) {
     setBusy(button, true);
+    if (allowStale) button.focus();
+    staleButton.hidden = true;
     const parts = [];
     let length = 0;
     let missing = 1;
@@ -42,8 +57,11 @@ export function open(root, app) {
     put(state, "class", null);
     put(state, "aria-busy", "true");
     try {
+      const revisionMin = allowStale ? 0n : await currentRevision();
       for await (const { header, blob, remaining_bytes = 0 } of stream("maintenance/snapshot", {})) {
-        source ??= origin(app.report, header);
+        // A balancer can pass the read and the download to different nodes.
+        if (BigInt(header.revision) < revisionMin) throw new Refused(0, { message: "Nothing was saved, because the backup came from a node that is behind. Please try again." });
+        source ??= origin(app.report, header, allowStale);
         parts.push(decodeBytes(blob));
         length += parts.at(-1).length;
         missing = Number(remaining_bytes);
@@ -76,12 +94,11 @@ export function open(root, app) {
   };
 }
 
-/** Where a backup comes from, and why it may be old: a node saves what it has, without asking the others. */
-function origin(report, { member_id, revision }) {
+/** Where a backup comes from, and a warning if it may be old. */
+function origin(report, { member_id, revision }, mayBeStale) {
   const id = BigInt(member_id).toString(16);
   const member = report?.members.find((member) => member.id === id);
   const name = member?.name ?? id;
-  const isCurrent = report?.leader && member?.health === "healthy";
-  const doubt = isCurrent ? "" : `${name} is not known to be up to date, so the latest writes may be missing. `;
+  const doubt = mayBeStale ? `${name} is not known to be up to date, so the latest writes may be missing. ` : "";
   return { text: `revision ${number(Number(revision))} from ${name}`, doubt };
 }

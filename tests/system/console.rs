@@ -379,6 +379,8 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
         .wait_for_text("Until there is a leader, nothing can be changed")
         .await;
     browser.press("Save a backup").await;
+    browser.wait_for_text("Nothing was saved").await;
+    browser.press("Save what this node has").await;
     browser
         .wait_for_text("n3 is not known to be up to date")
         .await;
@@ -1253,7 +1255,7 @@ async fn console_requires_login_when_auth_is_enabled() {
     browser.press("Backups").await;
     browser.wait_for_text(" --user=root snapshot save ").await;
     browser
-        .wait_for_text("quorate snapshot restore backup.db --must-exist --data-dir DIR ")
+        .wait_for_text("quorate snapshot restore backup.db --data-dir DIR ")
         .await;
 
     browser.press("Log out").await;

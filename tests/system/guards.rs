@@ -121,6 +121,7 @@ fn require_timeline(cluster: &Cluster, url: &str) -> Result<(), String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cluster_with_a_used_archive_only_describes_itself() {
     let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("archive")).unwrap();
     let url = format!("file://{}/archive", dir.path().display());
     let flags = [format!("--archive={url}"), "--request-timeout=2000".into()];
     let mut cluster = Launcher::new(1).flags(flags).start().await;
@@ -169,7 +170,10 @@ async fn an_empty_cluster_with_a_used_archive_only_describes_itself() {
     );
 
     let backup = dir.path().join("backup.db");
-    let save = run(&cluster, &format!("snapshot save {}", backup.display()));
+    let save = run(
+        &cluster,
+        &format!("snapshot save {} --allow-stale", backup.display()),
+    );
     assert!(!save.status.success() && !backup.exists(), "{save:?}");
     expect_unready(address, "its archive has data").await;
 }

@@ -2,8 +2,9 @@
 
 use std::{
     fmt,
-    fs::File,
-    io::Write,
+    fs::{DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
     path::PathBuf,
     sync::{
         Arc,
@@ -13,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use kv_process::internals::durable;
 use object_store::{
     GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     PutPayload, path::Path,
@@ -194,6 +196,70 @@ impl Archive {
         self.root.parts().chain(Path::from(name).parts()).collect()
     }
 
+    /// Fails if this is a `file://` archive whose directory does not exist. Its file system is then
+    /// probably not mounted, and `object_store` would take it for an empty archive.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NoDirectory`], [`ArchiveError::Store`].
+    pub async fn require_directory(&self) -> Result<(), ArchiveError> {
+        self.require_subdirectory(WHOLE_ARCHIVE).await
+    }
+
+    /// Like [`Archive::require_directory`], for the directory of a timeline.
+    pub(crate) async fn require_timeline(&self, timeline: u32) -> Result<(), ArchiveError> {
+        self.require_subdirectory(&format!("{timeline:04}")).await
+    }
+
+    /// Precedes every write, because `object_store` would create the missing directories of the
+    /// object, on the disk below a mount point.
+    async fn require_timeline_of(&self, name: &str) -> Result<(), ArchiveError> {
+        match name.split_once('/') {
+            Some((timeline, _)) => self.require_subdirectory(timeline).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn require_subdirectory(&self, name: &str) -> Result<(), ArchiveError> {
+        let Some(root) = &self.local_dir else {
+            return Ok(());
+        };
+
+        let path = root.join(name);
+        match self
+            .deadline
+            .await_response(tokio::fs::read_dir(&path))
+            .await?
+        {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(ArchiveError::NoDirectory(path))
+            }
+            Err(error) => Err(ArchiveError::Store(format!("{}: {error}", path.display()))),
+        }
+    }
+
+    /// Creates the directory of a timeline in a `file://` archive, but never that of the archive.
+    /// Only this user can access it, because `object_store` makes its files world-readable.
+    pub(crate) async fn create_timeline_directory(
+        &self,
+        timeline: u32,
+    ) -> Result<(), ArchiveError> {
+        let Some(root) = &self.local_dir else {
+            return Ok(());
+        };
+
+        let (root, path) = (root.clone(), root.join(format!("{timeline:04}")));
+        let create = tokio::task::spawn_blocking(move || {
+            match DirBuilder::new().mode(0o700).create(&path) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+                _ => durable::sync_dir(&root),
+            }
+            .map_err(|error| ArchiveError::Store(format!("{}: {error}", path.display())))
+        });
+        let created = self.deadline.await_response(create).await?;
+        created.map_err(io::Error::from)?
+    }
+
     /// The error for an object that is missing, truncated or altered.
     pub(crate) fn damage_error(&self, name: &str, reason: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged {
@@ -247,6 +313,7 @@ impl Archive {
         name: &str,
         bytes: Bytes,
     ) -> Result<bool, ArchiveError> {
+        self.require_timeline_of(name).await?;
         let path = self.path(name);
         let size = bytes.len();
         let upload = self
@@ -275,6 +342,7 @@ impl Archive {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ArchiveError> {
+        self.require_timeline_of(name).await?;
         self.deadline
             .await_upload(bytes.len(), self.store.put(&self.path(name), bytes.into()))
             .await??;
@@ -371,6 +439,7 @@ impl Archive {
         name: &str,
         chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(u64, String), ArchiveError> {
+        self.require_timeline_of(name).await?;
         let mut upload = self
             .deadline
             .await_response(self.store.put_multipart(&self.path(name)))
@@ -466,7 +535,7 @@ impl Archive {
         &self,
         name: &str,
         bytes: u64,
-        mut consume: impl FnMut(&[u8]) -> std::io::Result<()>,
+        mut consume: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<String, ArchiveError> {
         let path = &self.path(name);
         let mut hasher = blake3::Hasher::new();

@@ -26,6 +26,8 @@ pub fn is_encrypted(prefix: &[u8]) -> bool {
 #[derive(Clone, Default)]
 pub struct Recipients {
     keys: Vec<Arc<dyn age::Recipient + Send + Sync>>,
+    /// The keys as text, sorted.
+    texts: Vec<String>,
     /// A hash of the keys, in any order; empty if there are none.
     pub(crate) fingerprint: String,
 }
@@ -54,6 +56,7 @@ impl Recipients {
         let recipients = Recipients {
             fingerprint: blake3::hash(keys.iter().copied().collect::<String>().as_bytes())
                 .to_string(),
+            texts: keys.iter().map(ToString::to_string).collect(),
             keys: keys
                 .into_iter()
                 .map(parse_recipient)
@@ -63,6 +66,11 @@ impl Recipients {
         // Some kinds of keys cannot be mixed. Creating an encryptor detects that early.
         recipients.encryptor()?;
         Ok(recipients)
+    }
+
+    /// The keys as [`Recipients::parse`] reads them, sorted.
+    pub fn texts(&self) -> &[String] {
+        &self.texts
     }
 
     /// Whether there are none.

@@ -1,6 +1,6 @@
 //! Errors of reading and writing an archive.
 
-use std::io;
+use std::{io, path::PathBuf};
 
 use http::StatusCode;
 use kv_backup::BackupError;
@@ -40,6 +40,14 @@ pub enum ArchiveError {
         "it belongs to another cluster, or to an earlier one with the same flags: restore from it, or choose another URL"
     )]
     Foreign,
+    /// The directory of a `file://` archive, or of one of its timelines, is missing.
+    #[error("the directory {} does not exist: mount its file system, or create it for a new archive", .0.display())]
+    NoDirectory(PathBuf),
+    /// The directory of a `file://` archive is empty, although the cluster has written to it.
+    #[error(
+        "this cluster's archive has vanished from its directory: mount its file system, or choose another URL for a new archive"
+    )]
+    Vanished,
     /// A key for encryption is invalid, missing or wrong.
     #[error("{0}")]
     Key(String),

@@ -55,6 +55,11 @@ pub trait Cluster: Sync {
     fn may_stop_encrypting(&self) -> bool {
         true
     }
+
+    /// Whether the cluster is known to have written to this archive, which then cannot be empty.
+    fn has_archived(&self) -> bool {
+        false
+    }
 }
 
 /// The outcome of one [`Shipper::step`].
@@ -143,6 +148,14 @@ impl Shipper {
     /// # Errors
     /// [`ArchiveError`]. The segment may still arrive later, which does no harm.
     pub async fn step(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+        // These checks notice a lost mount even while the cluster has nothing to upload.
+        self.archive.require_directory().await?;
+        if let Some(head) = &self.head
+            && self.archive.require_timeline(head.timeline).await.is_err()
+        {
+            self.head = None;
+        }
+
         match self.head.clone() {
             Some(head) => self.upload_next_segment(&head, cluster).await,
             None => match self.attach_to_timeline(cluster).await? {
@@ -350,6 +363,10 @@ impl Shipper {
         }
 
         let timelines = self.archive.timelines().await?;
+        // A mount point exists even while nothing is mounted on it.
+        if timelines.is_empty() && cluster.has_archived() {
+            return Err(ArchiveError::Vanished);
+        }
         cluster.catch_up().await?;
         let initial_changes = read_current_state(cluster).await?;
         let begins_span = true;
@@ -378,11 +395,6 @@ impl Shipper {
             .find_map(|timeline| timeline.head.as_ref());
         self.check_encryption(cluster, latest_head.is_some_and(|head| head.is_encrypted))?;
 
-        if let Some(directory) = self.archive.local_path() {
-            // `object_store` would create the directory world-readable.
-            kv_process::private::create_dir(directory)?;
-        }
-
         // If an operator has deleted the newest timeline, others may still remember its number.
         let seen_numbers = timelines
             .iter()
@@ -393,6 +405,7 @@ impl Shipper {
             newest_seen: timeline,
             ..header
         };
+        self.archive.create_timeline_directory(timeline).await?;
         self.append(timeline, header, &initial_changes).await?;
         Ok(Shipped::Some)
     }

@@ -1,6 +1,7 @@
 //! `snapshot save|status|restore|prune`: saves, checks, restores and deletes backups. Backups are
 //! databases of etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
+mod endpoint;
 mod files;
 mod member;
 mod prune;
@@ -33,11 +34,15 @@ pub(super) use save::{download, save_silently};
     reason = "programs construct it, and there is only one"
 )]
 pub enum SnapshotCommand {
-    /// Save a complete backup from the first endpoint, and check it
+    /// Save a complete backup from the first endpoint that is up to date, and check it
     Save {
         /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced
-        /// once the backup is complete
+        /// once the backup is complete. At a URL, it is encrypted if the cluster has --encrypt-to
         file: PathBuf,
+        /// Save what the first endpoint has, even if it lacks a quorum or belongs to a standby; the
+        /// latest writes may be missing
+        #[arg(long)]
+        allow_stale: bool,
     },
     /// Check a backup and print what it contains; fails if it is damaged or partial
     Status {
@@ -62,6 +67,20 @@ pub(crate) enum SnapshotAction {
     Prune(prune::PruneArgs),
 }
 
+impl SnapshotAction {
+    /// Selects the behavior of etcdctl, on which etcd's disaster procedures rely: a member without
+    /// a quorum can be backed up, and the restore of a missing file leaves nothing behind.
+    pub(crate) fn use_etcdctl_defaults(&mut self) {
+        match self {
+            SnapshotAction::Basic(SnapshotCommand::Save { allow_stale, .. }) => *allow_stale = true,
+            SnapshotAction::Basic(SnapshotCommand::Restore(restore)) => {
+                restore.must_exist.get_or_insert(false);
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Runs one of the commands.
 pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResult {
     let command = match action {
@@ -69,7 +88,7 @@ pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResu
         SnapshotAction::Prune(args) => return prune::run(args),
     };
     match command {
-        SnapshotCommand::Save { file } => save::run(global, file).await,
+        SnapshotCommand::Save { file, allow_stale } => save::run(global, file, *allow_stale).await,
         SnapshotCommand::Status { file } => status::run(global, file).await,
         SnapshotCommand::Restore(args) => restore::run(args).await,
     }

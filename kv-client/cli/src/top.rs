@@ -210,8 +210,7 @@ impl Session {
                 outcome?;
             }
             Action::BackUp(file) => {
-                let endpoint = self.endpoints.first().map_or("", String::as_str);
-                let size = snapshot::save_silently(&self.client, endpoint, &file).await?;
+                let size = snapshot::save_silently(&self.global, &file).await?;
                 return Ok(format!(
                     "Saved {} ({}).",
                     file.display(),

@@ -3,11 +3,7 @@
 //!
 //! The archive and a standby cluster are together called copies.
 
-use std::{
-    panic::AssertUnwindSafe,
-    sync::{OnceLock, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, Recipients};
@@ -86,8 +82,6 @@ pub(crate) struct ArchiveAndStandbyStatus {
     /// The readiness check that fails while the cluster is empty, but its archive has data or
     /// cannot be read. This node then refuses clients, see `archiver::empty_cluster`.
     pub(super) failed_check: Mutex<Option<Check>>,
-    /// Set once this node has warned that the directory of its archive does not exist.
-    pub(super) missing_directory_warning: OnceLock<()>,
     /// Whether the archive in the leader's report belongs to another cluster.
     pub(super) is_archive_foreign: AtomicBool,
 }

@@ -101,7 +101,9 @@ def _replace_leader(target: FaultTarget) -> None:
 def _restore(target: FaultTarget) -> None:
     store, processes = target.store, target.processes
     # The number of writes makes the URL unique, so that each round starts with an empty archive.
-    url = (processes.folder / f"archive-{len(target.counter.history.writes)}").as_uri()
+    folder = processes.folder / f"archive-{len(target.counter.history.writes)}"
+    folder.mkdir(exist_ok=True)
+    url = folder.as_uri()
     for node in store.nodes:
         store.stop(node)
         other_arguments = [

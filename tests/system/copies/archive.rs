@@ -69,9 +69,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
         );
     }
 
-    let verified = site.run(&format!(
-        "archive verify {url} --against-cluster --identity {identity}"
-    ));
+    let verified = site.run(&format!("archive verify {url} --identity {identity}"));
     assert!(
         verified.contains("the same hash as the cluster"),
         "{verified}"
@@ -82,7 +80,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     // The unrelated cluster is first behind the archive's last revision, and then ahead of it.
     for (key_count, message) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
         other.write_keys("other", key_count).await;
-        let verify = format!("archive verify {url} --against-cluster --identity {identity}");
+        let verify = format!("archive verify {url} --identity {identity}");
         env.assert_fails(
             &other.with_endpoints(&verify),
             &[message, "timeline 1 belongs to cluster"],
@@ -218,9 +216,12 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
         env.run(&format!("archive list {url}"))
             .contains("with gaps")
     );
-    env.assert_fails(&format!("archive verify {url}"), &["the archive has a gap"]);
+    env.assert_fails(
+        &format!("archive verify {url} --against-cluster=false"),
+        &["the archive has a gap"],
+    );
     env.assert_warns(
-        &format!("archive verify {url} --allow-gaps"),
+        &format!("archive verify {url} --against-cluster=false --allow-gaps"),
         "the archive has a gap",
     );
 
@@ -248,9 +249,9 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
     }
     site.destroy();
 
-    // Only the owner may access the archive.
+    // Only the owner may access the timeline, although others can list the archive.
     assert_eq!(
-        fs::metadata(env.path("archive"))
+        fs::metadata(env.path("archive/0001"))
             .unwrap()
             .permissions()
             .mode()
@@ -292,7 +293,10 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
             }
 
             env.assert_fails(&restore, &[name, reason, hint]);
-            env.assert_fails(&format!("archive verify {url}"), &[name, reason]);
+            env.assert_fails(
+                &format!("archive verify {url} --against-cluster=false"),
+                &[name, reason],
+            );
             // The failed restore leaves only a marker file, which keeps a node from starting there.
             let marker = PathBuf::from(env.path("restored/restore.quorate.part"));
             assert_eq!(sorted_files("restored"), [marker]);

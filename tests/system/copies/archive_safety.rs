@@ -14,16 +14,13 @@ const NO_FLAGS: &str = "";
 const CURRENT_REVISION: i64 = 0;
 
 impl TestEnvironment {
-    /// Makes all requests to the `file://` archive fail, by putting a link to itself in its place.
+    /// Makes all requests to the `file://` archive fail, as the loss of its mount does.
     fn break_archive(&self) {
-        fs::rename(self.path("archive"), self.path("unreachable")).unwrap();
-        std::os::unix::fs::symlink("archive", self.path("archive")).unwrap();
+        fs::rename(self.path("archive"), self.path("unmounted")).unwrap();
     }
 
     fn repair_archive(&self) {
-        // Replace the link atomically, because a missing directory is an empty archive.
-        std::os::unix::fs::symlink("unreachable", self.path("link")).unwrap();
-        fs::rename(self.path("link"), self.path("archive")).unwrap();
+        fs::rename(self.path("unmounted"), self.path("archive")).unwrap();
     }
 }
 
@@ -81,7 +78,6 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
 async fn a_new_cluster_serves_once_it_can_read_its_archive() {
     let env = TestEnvironment::without_s3();
     let mut site = env.prepare_site("n", NODE_COUNT);
-    fs::create_dir(env.path("archive")).unwrap();
     env.break_archive();
     site.start(&format!("--archive={}", env.url("archive")))
         .await;
@@ -106,22 +102,115 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_cluster_warns_if_the_directory_of_its_archive_is_missing() {
+async fn a_vanished_archive_is_reported_and_nothing_is_written_in_its_place() {
     let env = TestEnvironment::without_s3();
     let mut site = env.prepare_site("n", NODE_COUNT);
-    site.archive_key_and_kill(NO_FLAGS).await;
+    site.start(&format!("--archive={}", env.url("archive")))
+        .await;
+    site.wait_until_archived(site.write_keys("real/", 1).await)
+        .await;
+    site.cluster.nodes[0]
+        .wait_until_logged("has a timeline in its archive")
+        .await;
 
-    site.cluster.wipe(0);
-    fs::rename(env.path("archive"), env.path("unmounted")).unwrap();
-    let log_before = site.cluster.nodes[0].log();
+    env.break_archive();
+    site.wait_for_status_problem("does not exist").await;
+    // The revisions are all in the archive, so only the leader knows that uploads have stopped.
+    fs::rename(env.path("unmounted"), env.path("elsewhere")).unwrap();
+    let verify = site.with_endpoints(&format!(
+        "archive verify {} --max-lag 1ms",
+        env.url("elsewhere")
+    ));
+    eventually("a failed verification", || async {
+        let error = env.run_unchecked(&verify).stderr_text();
+        error
+            .contains("error: uploads to")
+            .then_some(())
+            .ok_or(error)
+    })
+    .await;
+    fs::rename(env.path("elsewhere"), env.path("unmounted")).unwrap();
+    assert!(!fs::exists(env.path("archive")).unwrap());
+
+    // The archive's directory may be the mount point itself, which is empty without the mount.
+    fs::create_dir(env.path("archive")).unwrap();
+    site.write_keys("running/", 1).await;
+    site.wait_for_status_problem("has vanished").await;
+    site.kill();
     site.start(NO_FLAGS).await;
-    site.write_keys("new/", 1).await;
+    let last_revision = site.write_keys("restarted/", 1).await;
+    site.wait_for_status_problem("has vanished").await;
 
-    let warnings = |log: &str| log.matches("If a mount has failed").count();
-    assert_eq!(
-        warnings(&site.cluster.nodes[0].log()),
-        warnings(&log_before) + 1
+    // This fails unless the mount point is empty.
+    env.repair_archive();
+    site.wait_until_archived(last_revision).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_quorum_is_backed_up_only_on_request() {
+    let env = TestEnvironment::without_s3();
+    let mut site = env.prepare_site("n", 3);
+    site.start(NO_FLAGS).await;
+    let leader = site.cluster.agreed_leader().await;
+    let [first_follower, second_follower] = [1, 2].map(|offset| (leader + offset) % 3);
+    let urls = site.cluster.urls();
+    let file = env.path("backup.db");
+    let save = |endpoints: &str, flags: &[&str]| {
+        let mut command = quorate();
+        command.args([
+            "snapshot",
+            "save",
+            &file,
+            "--command-timeout=2s",
+            "--endpoints",
+            endpoints,
+        ]);
+        command.args(flags).run()
+    };
+
+    site.write_keys("first/", 1).await;
+    site.cluster.nodes[first_follower].kill();
+    save(&format!("{},{}", urls[first_follower], urls[leader]), &[]).assert_success();
+    let earlier_backup = fs::read(&file).unwrap();
+
+    site.write_keys("second/", 1).await;
+    site.cluster.nodes[second_follower].kill();
+    let refused = save(&urls[leader], &[]);
+    assert!(
+        !refused.status.success() && refused.stderr_text().contains("--allow-stale"),
+        "{refused:?}"
     );
+    assert!(fs::read(&file).unwrap() == earlier_backup);
+
+    save(&urls[leader], &["--allow-stale"]).assert_success();
+    assert!(fs::read(&file).unwrap() != earlier_backup);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_at_a_url_is_encrypted_to_the_keys_of_the_cluster() {
+    let env = TestEnvironment::without_s3();
+    let (identity, public_key) = env.generate_key_pair("identity");
+    let mut site = env.prepare_site("n", NODE_COUNT);
+    site.start(&format!(
+        "--archive={} --encrypt-to={public_key}",
+        env.url("archive")
+    ))
+    .await;
+    site.write_keys("secret/", 1).await;
+    site.cluster.nodes[0]
+        .wait_until_logged("has a timeline in its archive")
+        .await;
+
+    let url = env.url("monday.db");
+    site.run(&format!("snapshot save {url}"));
+    assert!(
+        fs::read(env.path("monday.db"))
+            .unwrap()
+            .starts_with(b"age-encryption.org/")
+    );
+    let restore = format!("snapshot restore {url} --data-dir {}", env.path("new"));
+    env.assert_fails(&restore, &["encrypted"]);
+    env.run(&format!("{restore} --identity {identity}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,10 +270,7 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
     env.repair_archive();
     site.start(NO_FLAGS).await;
     site.wait_until_archived(last_revision).await;
-    site.run(&format!(
-        "archive verify {} --all --against-cluster",
-        env.url("archive")
-    ));
+    site.run(&format!("archive verify {} --all", env.url("archive")));
 
     // The archive has even the revision that was compacted during the outage.
     site.destroy();

@@ -107,7 +107,7 @@ async fn clean_stop_completes_the_archive_and_wiped_cluster_cannot_overwrite_it(
     // The wiped cluster is first behind the archive, and then ahead of it with other data.
     east.cluster.wipe(0);
     east.start_with_archive_flags(NO_FLAGS).await;
-    let verify = east.with_endpoints(&format!("archive verify {url} --against-cluster"));
+    let verify = east.with_endpoints(&format!("archive verify {url}"));
     env.assert_fails(&verify, &["restore it from this archive"]);
     let higher_revision = east.write_keys("heartbeat/", 60).await;
     env.assert_fails(&verify, &["keep this archive"]);
@@ -235,7 +235,10 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
         &format!("snapshot restore {url} --data-dir {}", env.path("new")),
         &["timelines 1 and 2", "--timeline"],
     );
-    env.assert_fails(&format!("archive verify {url}"), &["--timeline"]);
+    env.assert_fails(
+        &format!("archive verify {url} --against-cluster=false"),
+        &["--timeline"],
+    );
     assert!(
         env.run(&format!("archive list {url}"))
             .contains("restored from revision 2 of timeline 1")
@@ -268,7 +271,7 @@ async fn stale_archive_is_reported_as_behind() {
     east.wait_until_archived(east.write_keys("first/", 1).await)
         .await;
 
-    let verify = east.with_endpoints(&format!("archive verify {url} --against-cluster --max-lag"));
+    let verify = east.with_endpoints(&format!("archive verify {url} --max-lag"));
     let verify_with_max_lag =
         |max_lag: &str| verify.replace("--max-lag", &format!("--max-lag {max_lag}"));
     // The newest point of an idle cluster may have any age.
@@ -320,7 +323,7 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     east.destroy();
 
     let restore_into = |dir: &str| format!("snapshot restore {url} --data-dir {}", env.path(dir));
-    let verify = format!("archive verify {url}");
+    let verify = format!("archive verify {url} --against-cluster=false");
     let data_dir = east.cluster.members[0].data_dir.display();
     env.run(&format!("snapshot restore {url} --data-dir {data_dir}"));
     east.start(NO_FLAGS).await;
@@ -417,23 +420,29 @@ async fn lost_segment_triggers_a_full_backup_and_unreadable_fence_is_an_error() 
 
     let segments = env.archive_objects("log");
     std::fs::remove_file(&segments[segments.len() - 2]).unwrap();
-    env.assert_fails(&format!("archive verify {url}"), &["is missing"]);
+    env.assert_fails(
+        &format!("archive verify {url} --against-cluster=false"),
+        &["is missing"],
+    );
 
     let last_revision = east.write_keys("later/", 1).await;
     eventually("a new full backup", || async {
-        let output = env.run_unchecked(&format!("archive verify {url}"));
+        let output = env.run_unchecked(&format!("archive verify {url} --against-cluster=false"));
         output.status.success().then_some(()).ok_or(String::new())
     })
     .await;
     env.assert_restores_to(&url, last_revision);
-    env.assert_fails(&format!("archive verify {url} --all"), &["is missing"]);
+    env.assert_fails(
+        &format!("archive verify {url} --against-cluster=false --all"),
+        &["is missing"],
+    );
 
     // A truncated fence must be reported, not ignored.
     std::fs::write(env.path("archive/0001/successor"), "{\"forc").unwrap();
     east.wait_for_status_problem("0001/successor cannot be read")
         .await;
     env.assert_fails(
-        &format!("archive verify {url}"),
+        &format!("archive verify {url} --against-cluster=false"),
         &["0001/successor cannot be read"],
     );
 }

@@ -40,10 +40,9 @@ struct TestEnvironment {
 
 impl TestEnvironment {
     fn without_s3() -> TestEnvironment {
-        TestEnvironment {
-            s3: None,
-            dir: tempfile::tempdir().unwrap(),
-        }
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("archive")).unwrap();
+        TestEnvironment { s3: None, dir }
     }
 
     /// `None` if MinIO is not installed, in which case the test is skipped.

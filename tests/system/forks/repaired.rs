@@ -218,7 +218,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     fork.assert_only_majority_serves().await;
     // Although the member rejects reads, its data can still be backed up.
     fork.fixture
-        .run_on_member(intact, "quorate snapshot save forked.db")
+        .run_on_member(intact, "quorate snapshot save forked.db --allow-stale")
         .await;
 
     // Stop all members. `recover` refuses data directories from both sides of the fork.

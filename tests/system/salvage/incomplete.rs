@@ -220,8 +220,7 @@ async fn no_node_starts_after_a_rejected_restore() {
 
     for arguments in [
         "short.db",
-        // With `--must-exist`, a missing backup blocks the start like any other failure.
-        "missing.db --must-exist",
+        "missing.db",
         "out.db --to 1",
         "out.db --name typo --initial-cluster n=http://127.0.0.1:1",
     ] {
@@ -332,7 +331,7 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
     };
     send(StandbyChange::Begin(source)).await;
     send(copy_change(2)).await;
-    fixture.assert_fails("snapshot save new.db", "is a standby");
+    fixture.assert_fails("snapshot save new.db --allow-stale", "is a standby");
 
     // Kill both nodes, because `Fixture::salvage` asserts that no file changes.
     for node in &mut nodes {
@@ -348,8 +347,9 @@ async fn target_of_an_unfinished_migration_is_reported_as_incomplete() {
         node.start_or_restart();
     }
     send(copy_change(3)).await;
+    fixture.assert_fails("snapshot save out.db", "--allow-stale");
     for line in [
-        "snapshot save out.db",
+        "snapshot save out.db --allow-stale",
         "snapshot restore out.db --data-dir new",
     ] {
         fixture.assert_warns(line, "the target of an unfinished migration");

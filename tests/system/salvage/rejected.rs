@@ -42,10 +42,14 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             true,
         ),
         ("snapshot restore out.db --to x --name f", "f.quorate", true),
-        // With `--must-exist`, a missing backup counts as a failed restore.
-        ("snapshot restore --must-exist --data-dir g", "g", true),
+        ("snapshot restore --data-dir g", "g", true),
+        ("snapshot restore --must-exist --data-dir k", "k", true),
         // The file name is missing if a script found no backup. It may then start a new cluster.
-        ("snapshot restore --data-dir h", "h", false),
+        (
+            "snapshot restore --must-exist=false --data-dir h",
+            "h",
+            false,
+        ),
         (
             "snapshot restore out.db --to x --data-dir i --help",
             "i",

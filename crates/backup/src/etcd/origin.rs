@@ -5,6 +5,7 @@ use crate::{bolt::ReadAt, error::BackupError, terms::LogTerms};
 
 /// etcd keeps this bucket without reading it. Its name sorts after all others.
 pub(super) const BUCKET: &str = "quorate_origin";
+const ENCRYPT_TO_KEY: &[u8] = b"encrypt_to";
 const INCOMPLETE_KEY: &[u8] = b"incomplete";
 const LINEAGE_KEY: &[u8] = b"lineage";
 const STANDBY_KEY: &[u8] = b"standby";
@@ -21,6 +22,9 @@ pub struct BackupOrigin {
     pub is_standby: bool,
     /// The Raft terms of the cluster's log, up to the last entry in the backup.
     pub terms: Option<LogTerms>,
+    /// If the cluster encrypts its backups: the age public keys, separated by commas. It is empty
+    /// if the cluster has not recorded them.
+    pub encrypt_to: Option<String>,
 }
 
 impl BackupOrigin {
@@ -43,6 +47,10 @@ impl BackupOrigin {
             .as_ref()
             .map(|terms| serde_json::to_vec(terms).expect("it has only numbers"));
         let values = [
+            (
+                ENCRYPT_TO_KEY,
+                self.encrypt_to.clone().map(String::into_bytes),
+            ),
             (
                 INCOMPLETE_KEY,
                 self.incomplete.clone().map(String::into_bytes),
@@ -76,6 +84,9 @@ impl BackupOrigin {
         for entry in database.entries(BUCKET) {
             let entry = entry?;
             match &entry.key[..] {
+                ENCRYPT_TO_KEY => {
+                    origin.encrypt_to = Some(String::from_utf8_lossy(&entry.value).into_owned())
+                }
                 INCOMPLETE_KEY => {
                     origin.incomplete = Some(String::from_utf8_lossy(&entry.value).into_owned())
                 }
@@ -111,6 +122,8 @@ mod tests {
             lineage_id: Some(u64::MAX - 7),
             incomplete: Some("2 keys are lost".to_owned()),
             is_standby: true,
+            // Differs from `None`.
+            encrypt_to: Some(String::new()),
             // More than a page.
             terms: Some(LogTerms {
                 terms: terms.collect(),

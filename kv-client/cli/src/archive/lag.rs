@@ -1,4 +1,4 @@
-//! `archive verify --against-cluster`: whether the archive keeps up with the cluster.
+//! `archive verify`: whether the archive keeps up with the cluster.
 //!
 //! The lag is the age of the first write that the archive lacks. The age of its newest point would
 //! mislead, because an idle cluster uploads nothing.
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_archive::{Archive, Timeline};
 use kv_client::{Client, When};
-use kv_process::{errln, internals::EscapeControls};
+use kv_process::errln;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -19,6 +19,8 @@ use crate::exit::{Exit, Failure};
 
 /// Interval between polls of an archive that may still catch up.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const BEHIND_HINT: &str = "run `status` to see why, and check that all members have this URL as --archive; meanwhile, save a backup with `snapshot save`";
 
 /// Checks that an archive has reached the revision that the cluster had `max_lag` ago.
 pub(super) struct LagCheck {
@@ -87,25 +89,24 @@ impl LagCheck {
             "the archive is behind: it ends at revision {archived_revision}, but the cluster had revision {} more than {:?} ago",
             self.required_revision, self.max_lag
         );
-        let hint = "run `status` to see why, and check that all members have this URL as --archive; meanwhile, save a backup with `snapshot save`";
-        Err(Failure::new(Exit::Other, message, hint))
+        Err(Failure::new(Exit::Other, message, BEHIND_HINT))
     }
 
-    /// Warns if the leader reports a lag above `max_lag`. Changes of leases, users and roles have
-    /// no revision, so only the leader can tell that they have not been uploaded yet.
-    pub(super) async fn warn_of_reported_lag(&self, client: &Client) {
-        let report = client.cluster_with_copies().await.ok();
-        let Some(archive) = report.and_then(|(_, archive_and_standby)| archive_and_standby.archive)
-        else {
-            return;
-        };
-
-        if Duration::from_millis(archive.lag_ms) > self.max_lag {
-            errln!(
-                "warning: the leader reports a lag of {} s for {}, which may lack changes to leases, users and roles; `status` shows why",
-                archive.lag_ms / 1000,
-                EscapeControls(&archive.url)
+    /// Fails if the leader's uploads have been failing for longer than `max_lag`. Changes of leases,
+    /// users and roles have no revision, so only the leader can tell that they may be missing.
+    pub(super) async fn check_reported_lag(&self, client: &Client) -> Result<(), Failure> {
+        let (_cluster, copies) = client.cluster_with_copies().await?;
+        if let Some(archive) = copies.archive
+            && let Some(error) = archive.error
+            && Duration::from_millis(archive.lag_ms) > self.max_lag
+        {
+            let message = format!(
+                "uploads to {} stopped {} s ago: {error}",
+                archive.url,
+                archive.lag_ms / 1000
             );
+            return Err(Failure::new(Exit::Other, message, BEHIND_HINT));
         }
+        Ok(())
     }
 }

@@ -19,6 +19,7 @@ use self::{lag::LagCheck, missing_writes::MissingWrites, verify::RestoreCheck};
 pub(crate) use self::{
     lineage::restore_from_cluster_lineage,
     source::{ReadFlags, StepProgress},
+    verify::fetch_header,
 };
 use crate::{
     commands::CommandResult,
@@ -31,7 +32,8 @@ use crate::{
 
 const VERIFY_HELP: &str = "\
 Replays the changes between the two newest full backups, compares the result with the newer one, and then restores the newest point. Every \
-object that is read is checked. The exit code is 0 only if all of that succeeds, and meets no gap.";
+object that is read is checked. The result is compared with the running cluster, because an archive whose uploads have stopped looks like \
+that of an idle cluster. The exit code is 0 only if all of that succeeds, and meets no gap.";
 
 /// Inspect an archive written by `node --archive`
 #[derive(Clone, Debug, clap::Parser)]
@@ -53,12 +55,13 @@ pub(crate) enum ArchiveCommand {
         /// Only warn about revisions that were compacted before they were uploaded
         #[arg(long)]
         allow_gaps: bool,
-        /// Also compare the newest point with the running cluster at --endpoints
-        #[arg(long)]
+        /// Compare the newest point with the running cluster at --endpoints; =false checks only the
+        /// archive, and cannot tell whether its uploads have stopped
+        #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = true)]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         against_cluster: bool,
-        /// With --against-cluster: fail if the archive lacks a write that is older than this
-        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-        #[arg(default_value = "60s", requires = "against_cluster")]
+        /// Fail if the archive lacks a write of the cluster that is older than this
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
         max_lag: Duration,
         /// Directory for temporary files [default: $TMPDIR]
         #[arg(long, value_name = "DIR")]
@@ -112,7 +115,12 @@ async fn verify_archive(
     let mut cluster_check = None;
     if let Some(max_lag) = options.max_lag {
         let client = global.connect(global.config())?;
-        let lag_check = LagCheck::start(&client, max_lag).await?;
+        let lag_check = LagCheck::start(&client, max_lag)
+            .await
+            .map_err(|mut failure| {
+                failure.hint += "; to check only the archive, pass --against-cluster=false";
+                failure
+            })?;
         // The archive must have the revision that was current `max_lag` ago.
         timeline = lag_check
             .wait_for_revision(archive, read_flags, timeline)
@@ -132,14 +140,14 @@ async fn verify_archive(
     .await?;
 
     if let Some((client, lag_check)) = &cluster_check {
-        let header = verify::fetch_header(client).await?;
+        let header = fetch_header(client).await?;
         let add_hint =
             |failure| verify::add_hint_if_other_cluster(failure, timeline, header.cluster_id);
         lag_check.check(reached.revision).map_err(add_hint)?;
         verify::compare_with_cluster(client, header.revision, reached.revision, restored_contents)
             .await
             .map_err(add_hint)?;
-        lag_check.warn_of_reported_lag(client).await;
+        lag_check.check_reported_lag(client).await?;
     }
 
     let spans = archive.spans(timeline).await?;

@@ -260,8 +260,8 @@ fn compare_hashes(
     Err(Failure::new(Exit::Other, message, hint))
 }
 
-/// The ID and the current revision of a cluster.
-pub(super) async fn fetch_header(client: &Client) -> Result<ResponseHeader, Failure> {
+/// The ID and the current revision of a cluster, from a linearizable read.
+pub(crate) async fn fetch_header(client: &Client) -> Result<ResponseHeader, Failure> {
     let request = RangeRequest {
         key: Bytes::from_static(ZERO_KEY),
         count_only: true,
@@ -300,7 +300,7 @@ pub(super) fn add_hint_if_other_cluster(
     match timeline.cluster_id() {
         Some(writer_id) if writer_id != cluster_id && failure.exit == Exit::Other => Failure {
             hint: format!(
-                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} belongs to cluster {writer_id:x}",
+                "check --endpoints and --timeline, or pass --against-cluster=false: this is cluster {cluster_id:x}, and timeline {} belongs to cluster {writer_id:x}",
                 timeline.number
             ),
             ..failure

@@ -103,7 +103,7 @@ impl SourceCluster {
             )
             .await
             {
-                Ok(()) => return Ok(()),
+                Ok(_) => return Ok(()),
                 // Another member may respond. The file may contain a part of the backup.
                 Err(failure) => last_failure = Some(failure),
             }

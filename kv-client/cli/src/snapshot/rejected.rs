@@ -38,23 +38,26 @@ pub(crate) fn make_lenient(parser: Command) -> Command {
 }
 
 /// Marks the directory, if these matches of a [`make_lenient`] parser are those of a restore.
-pub(crate) fn mark_restore_target(matches: &ArgMatches) {
-    if let Some(dir) = restore_target_dir(matches) {
+pub(crate) fn mark_restore_target(matches: &ArgMatches, is_etcdctl: bool) {
+    if let Some(dir) = restore_target_dir(matches, is_etcdctl) {
         mark_restore_unfinished(&dir);
     }
 }
 
-fn restore_target_dir(matches: &ArgMatches) -> Option<PathBuf> {
+fn restore_target_dir(matches: &ArgMatches, is_etcdctl: bool) -> Option<PathBuf> {
     let restore = matches
         .subcommand_matches("snapshot")?
         .subcommand_matches("restore")?;
 
     // A script that finds no backup passes no file, and may then want to start a new cluster in the
-    // directory. So without a file, the directory is marked only with `--must-exist`.
+    // directory. It says so with `--must-exist=false`.
     let has_backup = restore
         .get_one::<OsString>("file")
         .is_some_and(|file| !file.is_empty());
-    if !has_backup && !restore.get_flag("must_exist") {
+    let may_be_missing = restore
+        .get_one::<OsString>("must_exist")
+        .map_or(is_etcdctl, |value| value == "false");
+    if !has_backup && may_be_missing {
         return None;
     }
 

@@ -2,13 +2,13 @@
 
 use std::{
     fs::File,
-    io::{BufWriter, Read},
+    io::{self, BufWriter, Read, Seek, Write},
     os::unix::fs::FileExt,
     path::Path,
 };
 
 use bytes::Bytes;
-use kv_archive::{Archive, ArchiveError, is_encrypted, is_url, scratch_file};
+use kv_archive::{Archive, ArchiveError, Recipients, is_encrypted, is_url, scratch_file};
 
 use crate::{
     archive::{ReadFlags, StepProgress},
@@ -81,27 +81,46 @@ pub(super) async fn fetch(
 }
 
 fn rewind(mut file: File) -> Result<File, ArchiveError> {
-    std::io::Seek::rewind(&mut file)?;
+    file.rewind()?;
     Ok(file)
+}
+
+fn read_chunks(file: File) -> impl Iterator<Item = io::Result<Bytes>> {
+    std::iter::from_fn(move || {
+        let mut chunk = Vec::new();
+        match (&file).take(CHUNK_BYTES).read_to_end(&mut chunk) {
+            Ok(0) => None,
+            read => Some(read.map(|_| Bytes::from(chunk))),
+        }
+    })
+}
+
+/// Copies a file durably to `out`, encrypted if there are recipients.
+pub(super) fn write_encrypted(
+    mut file: File,
+    recipients: &Recipients,
+    mut out: &File,
+) -> io::Result<()> {
+    let mut encryptor = recipients.encryptor().map_err(io::Error::other)?;
+    file.rewind()?;
+    for chunk in read_chunks(file) {
+        out.write_all(&encryptor.push(chunk?)?)?;
+    }
+    out.write_all(&encryptor.finish()?)?;
+    out.sync_all()
 }
 
 /// Uploads a file as the object at a URL.
 pub(super) async fn upload(file: File, destination: &Archive) -> Result<(), ArchiveError> {
     let total = file.metadata()?.len();
     let progress = StepProgress::new();
-    let mut file = rewind(file)?;
 
     let mut uploaded_bytes = 0;
-    let chunks = std::iter::from_fn(|| {
-        let mut chunk = Vec::new();
-        let read = file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk);
+    let chunks = read_chunks(rewind(file)?).map(|chunk| {
+        let chunk = chunk?;
         uploaded_bytes += chunk.len() as u64;
         progress.show("uploading", uploaded_bytes, total);
-        match read {
-            Ok(0) => None,
-            Ok(_) => Some(Ok(Bytes::from(chunk))),
-            Err(error) => Some(Err(ArchiveError::from(error))),
-        }
+        Ok::<_, ArchiveError>(chunk)
     });
 
     destination

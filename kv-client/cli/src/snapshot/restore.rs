@@ -60,9 +60,9 @@ pub struct Restore {
     #[arg(long)]
     skip_hash_check: bool,
     /// Keep nodes from starting on the directory if the backup does not exist, as after any other
-    /// failed restore
-    #[arg(long)]
-    must_exist: bool,
+    /// failed restore; with =false, a script can start a new cluster instead [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) must_exist: Option<bool>,
     #[command(flatten)]
     member: MemberFlags,
     /// Accepted for etcdutl's sake: the node creates its log at its first start.
@@ -133,13 +133,12 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
 
     let checked = match populate_data_dir(args, data_dir, &pending_restore).await {
         Ok(checked) => checked,
-        Err(RestoreError::NoBackup(mut failure)) if !args.must_exist => {
+        Err(RestoreError::NoBackup(mut failure)) if args.must_exist == Some(false) => {
             // `abort` removes the mark that keeps a node from starting on the directory, unless an
             // earlier attempt has left it.
             let is_mark_removed = pending_restore.abort();
             if is_mark_removed {
-                failure.hint +=
-                    "; a node would now start without data, which --must-exist prevents";
+                failure.hint += "; a node would now start without data";
                 return Err(failure);
             }
             return Err(with_unfinished_hint(failure));
@@ -224,8 +223,9 @@ fn with_unfinished_hint(mut failure: Failure) -> Failure {
 
 /// Why a directory was not filled.
 enum RestoreError {
-    /// Nothing exists at the path or URL. By default, the directory is left as it was found, so
-    /// that a script can restore a backup if there is one, and start a new cluster otherwise.
+    /// Nothing exists at the path or URL. With `--must-exist=false`, the directory is left as it
+    /// was found, so that a script can restore a backup if there is one, and start a new cluster
+    /// otherwise.
     NoBackup(Failure),
     /// The directory stays marked as unfinished, so that no node serves an empty store in place of
     /// the data.
@@ -570,7 +570,7 @@ mod tests {
             bump_revision: 0,
             mark_compacted: false,
             skip_hash_check: false,
-            must_exist: false,
+            must_exist: None,
             member: MemberFlags::default(),
             wal_dir: None,
             initial_memory_map_size: None,
@@ -633,19 +633,15 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_backup_leaves_nothing_behind_unless_it_must_exist() {
+    fn a_missing_backup_marks_the_directory_unless_it_need_not_exist() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("new/n1");
         let mut restore = restore_args(&dir.path().join("missing"), &data);
-        assert!(
-            run_sync(&restore)
-                .unwrap_err()
-                .hint
-                .contains("--must-exist")
-        );
+        restore.must_exist = Some(false);
+        run_sync(&restore).unwrap_err();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
-        restore.must_exist = true;
+        restore.must_exist = None;
         run_sync(&restore).unwrap_err();
         assert!(PendingRestore::is_unfinished(&data).unwrap());
     }

@@ -32,9 +32,16 @@ pub(crate) struct ClusterConfig {
     /// The URL of the cluster's archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
+    /// Whether the cluster has written a timeline to that archive. It is recorded only for a
+    /// `file://` archive, which looks empty if it is a mount point with nothing mounted on it.
+    #[serde(skip_serializing_if = "is_false")]
+    pub has_archived: bool,
     /// Whether the archive and scheduled backups are encrypted.
     #[serde(skip_serializing_if = "is_false")]
     pub is_encrypted: bool,
+    /// The public keys to which they are encrypted. A leader of release 0.1.6 drops this field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub encrypt_to: Vec<String>,
     /// Whether an operator has disabled encryption, so that plain objects may follow encrypted
     /// ones.
     #[serde(skip_serializing_if = "is_false")]

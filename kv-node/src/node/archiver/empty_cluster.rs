@@ -2,9 +2,9 @@
 //!
 //! Such a cluster has lost all its disks, or has the wrong URL. Its clients would conclude that
 //! their keys are deleted and their locks free. Only the archive distinguishes it from a new
-//! cluster, so every empty cluster waits until it can read its archive. An unreadable archive is
-//! not assumed to be empty, because the same outage may have destroyed the disks and cut off the
-//! object store. A cluster that has data never waits for its archive.
+//! cluster, so every empty cluster waits until it can read its archive. An unreadable archive or
+//! a missing directory is not assumed to be empty, because the same outage may have destroyed the
+//! disks and cut off the object store. A cluster that has data never waits for its archive.
 
 use std::time::Duration;
 
@@ -24,10 +24,7 @@ const NEEDS_RESTORE: &str = "this cluster is empty, but its archive has data, so
     --archive URL";
 
 const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until it can check its archive for lost data: make the \
-    archive readable. To begin without it, restart all members with --archive none";
-
-const MISSING_DIRECTORY: &str = "this cluster is empty, and the directory of its archive does not exist, so it begins a new \
-    archive. If a mount has failed, stop all members, mount it, and restore the archive";
+    archive readable. The directory of a file:// archive must exist. To begin without it, restart all members with --archive none";
 
 /// What an archive shows without its private key.
 #[derive(Default)]
@@ -86,7 +83,6 @@ pub(crate) async fn wait_until_safe_to_serve(node: &Node, archive: &Archive) {
 /// Never returns if the archive has data that this cluster has lost.
 async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
     let contents = read_contents_with_retry(node, archive).await;
-    warn_if_directory_is_missing(node, archive).await;
     if !contents.has_keys && contents.lineage_ids.is_empty() {
         return;
     }
@@ -107,22 +103,6 @@ async fn wait_until_no_restore_needed(node: &Node, archive: &Archive) {
         tracing::error!(%archive, "{NEEDS_RESTORE}");
     }
     std::future::pending().await
-}
-
-/// Warns, once per start, if the cluster is empty and its `file://` archive has no directory.
-///
-/// The first upload creates that directory, and does not wait for the check that precedes serving.
-/// The archiver therefore calls this too, before it uploads.
-pub(super) async fn warn_if_directory_is_missing(node: &Node, archive: &Archive) {
-    if let Some(directory) = archive.local_path()
-        && is_new_and_empty(node)
-        && let Ok(false) = tokio::fs::try_exists(directory).await
-    {
-        let status = &node.inner.archive_and_standby_status;
-        status
-            .missing_directory_warning
-            .get_or_init(|| tracing::warn!(%archive, "{MISSING_DIRECTORY}"));
-    }
 }
 
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.
@@ -154,6 +134,7 @@ async fn read_contents_with_retry(node: &Node, archive: &Archive) -> ArchiveCont
 }
 
 async fn read_contents(archive: &Archive) -> Result<ArchiveContents, ArchiveError> {
+    archive.require_directory().await?;
     let mut contents = ArchiveContents::default();
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;

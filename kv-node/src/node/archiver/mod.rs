@@ -172,6 +172,7 @@ impl Archiver<'_> {
         policy::wait_for_config_support(self.node).await;
         tokio::join!(
             self.run_uploads(),
+            self.record_first_upload(),
             self.run_backups(),
             self.run_cleanup(),
             self.watch_for_fence()
@@ -260,7 +261,6 @@ impl Archiver<'_> {
         node.ensure_lineage()
             .await
             .map_err(|error| ArchiveError::Cluster(error.to_string()))?;
-        empty_cluster::warn_if_directory_is_missing(node, self.archive).await;
 
         let shipped = shipper
             .step(&ChangeSource::for_leader(node, self.options))

@@ -11,7 +11,7 @@ use kv_core::internals::LogCommand;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 
-use super::{publish_report, saturating_millis};
+use super::{Archiver, publish_report, saturating_millis};
 use crate::{
     format::types::ClusterConfig,
     node::{
@@ -28,13 +28,17 @@ const NOT_ARCHIVING: &str = "this cluster has an archive, but its leader lacks -
 /// Applies a leader's flags to a cluster configuration.
 fn apply_flags(options: &ArchiveAndStandbyOptions, cluster_config: &mut ClusterConfig) {
     if options.archive.is_some() || options.stops_archiving {
-        cluster_config.archive = options.archive.as_ref().map(ToString::to_string);
+        let url = options.archive.as_ref().map(ToString::to_string);
+        cluster_config.has_archived &= cluster_config.archive == url;
+        cluster_config.archive = url;
     }
     if !options.recipients.is_empty() {
         cluster_config.is_encrypted = true;
+        cluster_config.encrypt_to = options.recipients.texts().to_vec();
         cluster_config.has_stopped_encrypting = false;
     } else if options.stops_encrypting && cluster_config.is_encrypted {
         cluster_config.is_encrypted = false;
+        cluster_config.encrypt_to.clear();
         cluster_config.has_stopped_encrypting = true;
     }
 }
@@ -97,6 +101,40 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions) {
         } else if let Some(url) = unmaintained_archive_url(&options, &current_config) {
             report_missing_flag_while_leading(&node, term, url).await;
         }
+    }
+}
+
+/// Whether the cluster has recorded a timeline in the archive that these flags name.
+pub(super) fn has_archived(
+    options: &ArchiveAndStandbyOptions,
+    cluster_config: &ClusterConfig,
+) -> bool {
+    cluster_config.has_archived
+        && cluster_config.archive == options.archive.as_ref().map(ToString::to_string)
+}
+
+impl Archiver<'_> {
+    /// Records that the cluster has a timeline in its `file://` archive, as soon as it has one.
+    pub(super) async fn record_first_upload(&self) {
+        if self.archive.local_path().is_none() {
+            return;
+        }
+
+        let node = self.node;
+        while !has_archived(self.options, &node.cluster_config()) {
+            if self.head().is_some() && node.can_amend_config() {
+                let amendment = node.cluster_config().prepare_amendment(|cluster_config| {
+                    apply_flags(self.options, cluster_config);
+                    cluster_config.has_archived = true;
+                });
+                let amendment = LogCommand::Amend(amendment);
+                if let Err(error) = node.propose_and_wait_in_term(self.term, &amendment).await {
+                    tracing::debug!(%error, "cannot record the archive's first upload yet");
+                }
+            }
+            node.timer().sleep(POLL_INTERVAL).await;
+        }
+        tracing::info!("this cluster has a timeline in its archive");
     }
 }
 

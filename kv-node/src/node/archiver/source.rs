@@ -13,7 +13,7 @@ use kv_backup::internals::LogTerms;
 use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
-use super::policy::lacks_encryption_key;
+use super::policy::{has_archived, lacks_encryption_key};
 use crate::node::{Node, change_stream::ArchiveAndStandbyOptions};
 
 /// Timeout for the final upload at shutdown.
@@ -99,6 +99,10 @@ impl Cluster for ChangeSource<'_> {
     /// The Raft terms of the applied log entries, by which the shipper detects a rollback.
     fn terms(&self) -> Option<LogTerms> {
         self.node.applied_terms()
+    }
+
+    fn has_archived(&self) -> bool {
+        has_archived(self.options, &self.node.cluster_config())
     }
 
     fn may_stop_encrypting(&self) -> bool {

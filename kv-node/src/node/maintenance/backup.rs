@@ -207,21 +207,23 @@ fn encode_snapshot(
         metadata: view.metadata().to_vec(),
     };
 
-    let lineage = ClusterConfig::decode(&point.cluster_config)
-        .ok()
-        .and_then(|cluster_config| cluster_config.history);
+    let cluster_config = ClusterConfig::decode(&point.cluster_config).unwrap_or_default();
     // The cluster that this one replicates, if it is a standby.
     let source = state.metadata.iter().find_map(|entry| match entry {
         MetadataEntry::Source(source) => Some(*source),
         _ => None,
     });
-    let lineage_id = lineage
+    let lineage_id = cluster_config
+        .history
         .map(|lineage| lineage.id)
         .or_else(|| term_history?.lineage());
     let origin = BackupOrigin {
         terms: term_history
             .and_then(log_terms)
             .and_then(|terms| terms.truncate_to(header.index)),
+        encrypt_to: cluster_config
+            .is_encrypted
+            .then(|| cluster_config.encrypt_to.join(",")),
         ..backup_origin(lineage_id, Role::from_source(source, header.revision))
     };
 
@@ -268,7 +270,7 @@ pub(crate) fn backup_origin(lineage_id: Option<u64>, role: Role) -> BackupOrigin
         lineage_id,
         incomplete,
         is_standby: role != Role::Primary,
-        terms: None,
+        ..BackupOrigin::default()
     }
 }
 

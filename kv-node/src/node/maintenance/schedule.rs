@@ -245,6 +245,11 @@ impl BackupScheduler {
             age.is_ok_and(|age| age < self.schedule.interval)
         });
         if is_due {
+            // A leader that is cut off may have been replaced. Its backup would lack writes, and
+            // take the place of a complete one.
+            if self.node.read_barrier(self.deadline()).await.is_err() {
+                return Ok(());
+            }
             self.save_backup(backup_dir).await?;
             latest = self.rotate(backup_dir).await?;
         }

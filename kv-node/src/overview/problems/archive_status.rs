@@ -29,7 +29,7 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>, copies: &Copies) -> Vec<Findi
         return vec![Finding::error(
             Code::Archive,
             "This cluster is empty, and serves no clients until it can read its archive.",
-            "The members' logs name the error. To begin without the archive, restart them with --archive none.",
+            "The members' logs name the error. For a file:// URL, mount its file system, or create the directory of a new archive. To begin without the archive, restart them with --archive none.",
         )];
     }
 
@@ -131,7 +131,7 @@ fn check_standby(standby: &StandbyStatus) -> Option<TextAndFix> {
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
             "Another cluster has replaced this one by force, so it rejects writes. It may have writes that the other cluster is missing.".to_owned(),
-            "Save a backup if you need these writes. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
+            "If you need these writes, save a backup with --allow-stale. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
         )),
         // A fenced cluster has stopped its writes for a successor.
         (StandbyState::Fenced, error) if has_standby_of_flag => Some((

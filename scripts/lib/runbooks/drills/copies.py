@@ -74,13 +74,9 @@ class ClusterWithArchive:
         drill.wait_for_output("quorate status", "has revision")
 
     def break_object_store(self) -> None:
-        # Puts a file in the directory's place. Nodes would create a missing directory again, and
-        # permissions do not stop root.
         self._folder.rename(self._moved_folder)
-        self._folder.touch()
 
     def repair_object_store(self) -> None:
-        self._folder.unlink()
         self._moved_folder.rename(self._folder)
 
 

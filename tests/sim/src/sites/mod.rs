@@ -47,6 +47,8 @@ use crate::{
 };
 
 const ARCHIVE_URL: &str = "file:///archive";
+/// The private key from the tests of the `age` crate.
+const TEST_KEY: &str = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
 /// The primary, the standby, and a spare site.
 const SITE_COUNT: usize = 3;
 const SPARE_SITE: usize = 2;
@@ -134,7 +136,6 @@ pub(crate) async fn run(seed: u64, temp_dir: &Path, is_verbose: bool) -> Outcome
 }
 
 impl World {
-    #[expect(deprecated, reason = "age-keygen makes such keys by default")]
     fn new(seed: u64, first_drill: Drill, temp_dir: &Path, is_verbose: bool) -> io::Result<World> {
         let trace = Arc::new(Trace::new(is_verbose));
         let verdict = Verdict::new(trace.clone());
@@ -150,7 +151,8 @@ impl World {
             weather.clone(),
         );
 
-        let identity = age::x25519::Identity::generate();
+        // The cluster records its public key in the log, so a random one would make runs differ.
+        let identity: age::x25519::Identity = TEST_KEY.parse().expect("the key is valid");
         std::fs::write(temp_dir.join("key"), identity.to_string().expose_secret())?;
         let setup = Setup {
             follows_archive: first_drill
