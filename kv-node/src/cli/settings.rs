@@ -210,8 +210,8 @@ impl Settings {
                 format_seconds(self.autopilot.reap_after.unwrap_or_default()),
             ),
         ];
-        // A retention overrides this flag. Members that omit a flag, as releases up to 0.1.6 do with
-        // this one, are not compared.
+        // A retention overrides this flag. Members that omit a flag, as releases up to 0.1.6 do
+        // with this one, are not compared.
         let when_full = self
             .retention
             .is_none()
