@@ -14,7 +14,7 @@ use super::list::RevocationList;
 use super::staged::StagedFiles;
 
 const NEXT_STEPS: &str = "Nodes and balancers read client-crl.pem as --client-crl-file, and nodes read peer-crl.pem as --peer-crl-file.\n\
-     They load a changed file without a restart, and apply it to new connections. Open connections are not closed.";
+     They load a changed file without a restart, and close the connections of revoked certificates.";
 
 /// Revokes all certificates of `users`, and those in `files`. Returns a report for the operator.
 pub(super) fn revoke(dir: &Path, users: &[String], files: &[PathBuf]) -> anyhow::Result<String> {

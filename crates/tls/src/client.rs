@@ -2,16 +2,19 @@
 
 use std::{cell::RefCell, io, path::PathBuf, sync::Arc};
 
-use rustls::{ClientConfig, pki_types::ServerName, sign::SingleCertAndKey};
+use rustls::{
+    ClientConfig, client::danger::ServerCertVerifier, pki_types::ServerName, sign::SingleCertAndKey,
+};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
-    Allowed, Flags, HANDSHAKE_TIMEOUT, TlsError,
+    Allowed, Flags, HANDSHAKE_TIMEOUT, Revocable, TlsError,
     error::{explain, is_tls_error, unknown_issuer_hint},
     expiry_log::ExpiryLog,
     files,
     reload::ReloadingValue,
+    revocable::Presented,
     trust::{ServerVerifier, TrustStore, UNKNOWN_ISSUER},
     validity::{CertificateStatus, Validity},
 };
@@ -46,8 +49,19 @@ pub enum Alpn {
 struct ClientConfigs {
     http2: Arc<ClientConfig>,
     http1: Arc<ClientConfig>,
+    verifier: Arc<ServerVerifier>,
     /// The validity periods of the client's certificate and of the CAs, for expiry warnings.
     validities: Vec<Validity>,
+}
+
+impl ClientConfigs {
+    fn verify(&self, server: &Presented, host: &ServerName<'_>) -> Result<(), rustls::Error> {
+        let (leaf, intermediates) = (&server.leaf, &server.intermediates);
+        let ocsp_response = &[];
+        self.verifier
+            .verify_server_cert(leaf, intermediates, host, ocsp_response, server.time)
+            .map(drop)
+    }
 }
 
 impl AsRef<[Validity]> for ClientConfigs {
@@ -58,7 +72,11 @@ impl AsRef<[Validity]> for ClientConfigs {
 
 impl ClientFiles {
     /// Reads the files. With `is_for_proxy`, a client certificate must not have a common name.
-    fn load(&self, is_for_proxy: bool) -> Result<ClientConfigs, TlsError> {
+    fn load(
+        &self,
+        is_for_proxy: bool,
+        previous: Option<&ClientConfigs>,
+    ) -> Result<ClientConfigs, TlsError> {
         let flags = self.flags;
         let refused = |source| TlsError::Refused {
             flag: flags.ca,
@@ -83,9 +101,13 @@ impl ClientFiles {
         }
 
         let verifier = ServerVerifier::new(trust_store, self.allowed.clone(), provider.clone())?;
+        if let Some(previous) = previous {
+            verifier.check_may_replace(&previous.verifier)?;
+        }
+        let verifier = Arc::new(verifier);
         let builder = builder
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(verifier.clone());
 
         let mut config =
             match files::require_both_or_neither(flags, self.cert.as_ref(), self.key.as_ref())? {
@@ -107,6 +129,7 @@ impl ClientFiles {
         Ok(ClientConfigs {
             http2,
             http1: Arc::new(config),
+            verifier,
             validities,
         })
     }
@@ -131,6 +154,8 @@ struct ClientState {
     /// Rebuilt when a file changes.
     configs: Arc<ReloadingValue<ClientConfigs>>,
     expiry_log: ExpiryLog,
+    /// Whether a file, which can change, decides which servers are accepted.
+    has_trusted_file: bool,
 }
 
 impl std::fmt::Debug for ClientTls {
@@ -169,8 +194,9 @@ impl ClientTls {
             .collect();
 
         Ok(ClientTls(ClientState {
-            configs: Arc::new(ReloadingValue::new(paths, move || {
-                files.load(is_for_proxy)
+            has_trusted_file: files.ca.is_some() && !files.insecure_skip_verify,
+            configs: Arc::new(ReloadingValue::new(paths, move |previous| {
+                files.load(is_for_proxy, previous)
             })?),
             expiry_log: ExpiryLog::default(),
         }))
@@ -189,7 +215,7 @@ impl ClientTls {
         stream: TcpStream,
         host: &str,
         alpn: Alpn,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    ) -> io::Result<Revocable<TlsStream<TcpStream>>> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -206,18 +232,24 @@ impl ClientTls {
         // The verifier puts the name of an unknown CA into this task-local variable.
         let handshake = UNKNOWN_ISSUER.scope(RefCell::default(), async {
             let connected = TlsConnector::from(config.clone())
-                .connect(name, stream)
+                .connect(name.clone(), stream)
                 .await;
             connected.map_err(|error| explain_handshake_error(&error))
         });
 
-        match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(connected) => connected,
-            Err(_) => Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the TLS handshake timed out",
-            )),
-        }
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let stream = stream.map_err(|_| {
+            io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")
+        })??;
+
+        let (socket, session) = stream.get_ref();
+        let server = Presented::from_handshake(socket, session);
+        let rejection = server.filter(|_| self.0.has_trusted_file).map(|server| {
+            server.wait_for_rejection(&self.0.configs, configs, move |configs, server| {
+                configs.verify(server, &name)
+            })
+        });
+        Ok(Revocable::new(stream, rejection))
     }
 }
 

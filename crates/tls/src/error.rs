@@ -100,7 +100,7 @@ fn find_tls_error<'e>(
     None
 }
 
-fn explain_tls_error(error: &Error) -> String {
+pub(crate) fn explain_tls_error(error: &Error) -> String {
     let text = match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the other side's certificate is not from a trusted CA"

@@ -3,7 +3,8 @@
 //! TLS 1.2 is the minimum, implemented by rustls; servers can be stricter
 //! ([`Protocols`]). Changed files are reloaded without a restart; if they do not fit together, the
 //! old ones remain in use. Errors in the files are reported at startup with the name of the flag
-//! and the file. Handshakes are limited to [`HANDSHAKE_TIMEOUT`].
+//! and the file. Handshakes are limited to [`HANDSHAKE_TIMEOUT`]. An open connection fails once the
+//! reloaded files no longer accept the other side ([`Revocable`]).
 //!
 //! The feature `aws-lc`, which is the default, or `ring` chooses the crypto provider.
 //!
@@ -28,6 +29,7 @@ mod identity;
 pub mod pem;
 mod protocols;
 mod reload;
+mod revocable;
 mod revocation;
 pub mod secrets;
 mod server;
@@ -51,6 +53,7 @@ pub use files::Flags;
 pub use heard::{Heard, heard};
 pub use identity::PeerCertificate;
 pub use protocols::{Protocols, Version, cipher_suite};
+pub use revocable::Revocable;
 pub use revocation::RevocationFile;
 pub use rustls::{CipherSuite, pki_types::ServerName};
 pub use server::{HANDSHAKE_TIMEOUT, ServerFiles, ServerTls, begins_tls};

@@ -10,6 +10,8 @@
 //! Trusted certificates can be revoked too, unless they are roots. That also revokes the trusted
 //! certificates below them.
 
+mod rollback;
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -27,6 +29,7 @@ use x509_parser::{
 };
 
 use crate::{TlsError, der, files, pem, signature, sync};
+use rollback::Edition;
 
 /// A file with revocation lists, in PEM or DER.
 #[derive(Debug, Clone)]
@@ -60,6 +63,8 @@ impl RevocationFile {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|reason| self.content_error(reason))?;
 
+        let trusted_keys = trusted.iter().map(|it| it.public_key().raw.to_vec());
+        let trusted_keys = trusted_keys.collect();
         let (revoked, valid) = split_off_revoked(trusted, &lists);
         for certificate in &revoked {
             let subject = certificate.subject();
@@ -74,14 +79,33 @@ impl RevocationFile {
             lists,
             certificates: revoked.iter().map(|it| it.as_raw().to_vec()).collect(),
             anchors,
+            trusted_keys,
         })
+    }
+
+    /// Fails if replacing `previous` with `next` would undo a revocation.
+    pub(crate) fn check_replacement(
+        &self,
+        previous: &Revocations,
+        next: &Revocations,
+    ) -> Result<(), TlsError> {
+        let next_lists: Vec<_> = next.lists.iter().map(|list| &list.edition).collect();
+        let mut previous_lists = previous.lists.iter().map(|list| &list.edition);
+        match previous_lists.find(|list| list.is_undone_by(&next_lists, &next.trusted_keys)) {
+            None => Ok(()),
+            Some(list) => Err(self.content_error(format!(
+                "it would accept certificates that {} has revoked: install that CA's latest list",
+                list.issuer
+            ))),
+        }
     }
 
     fn parse_list(&self, der: &[u8], trusted: &[X509Certificate<'_>]) -> Result<List, String> {
         let (_, list) = CertificateRevocationList::from_der(der)
             .map_err(|_| "it contains an invalid revocation list")?;
         let issuer = list.issuer();
-        let is_verified = verify_with_trusted(&list, trusted)?;
+        let signer = find_trusted_signer(&list, trusted)?;
+        let is_verified = signer.is_some();
 
         // Version 1 has no version field, and webpki supports only version 2.
         if list.version().is_none() {
@@ -101,6 +125,7 @@ impl RevocationFile {
         }
         Ok(List {
             entries: entries.into(),
+            edition: Edition::new(&list, signer),
             unverified: Mutex::new((!is_verified).then(|| der.to_vec())),
         })
     }
@@ -130,6 +155,8 @@ pub(crate) struct Revocations {
     certificates: Vec<Vec<u8>>,
     /// The revoked certificates in the form in which a path ends with them.
     anchors: Vec<TrustAnchor<'static>>,
+    /// The keys of all certificates in the trusted file.
+    trusted_keys: Vec<Vec<u8>>,
 }
 
 impl Revocations {
@@ -182,6 +209,7 @@ impl Revocations {
 #[derive(Debug)]
 struct List {
     entries: CertRevocationList<'static>,
+    edition: Edition,
     /// The list in DER, until its signature has been verified.
     unverified: Mutex<Option<Vec<u8>>>,
 }
@@ -200,30 +228,29 @@ impl List {
     }
 }
 
-/// Whether a trusted CA has signed a list. `false` means that an intermediate CA may have.
+/// The key of the trusted CA that has signed a list. `None` means that an intermediate CA may have.
 ///
 /// Fails if neither is possible: a list of another CA would have no effect, and one with a wrong
 /// signature may be forged.
-fn verify_with_trusted(
+fn find_trusted_signer<'a>(
     list: &CertificateRevocationList<'_>,
-    trusted: &[X509Certificate<'_>],
-) -> Result<bool, String> {
+    trusted: &'a [X509Certificate<'_>],
+) -> Result<Option<&'a [u8]>, String> {
     let issuer = list.issuer();
     let namesakes: Vec<_> = trusted
         .iter()
         .filter(|ca| ca.subject().as_raw() == issuer.as_raw())
         .collect();
 
-    let has_signed =
-        |ca: &&X509Certificate<'_>| signature::is_signed_by(list.as_raw(), ca.public_key().raw);
-    if namesakes.iter().any(has_signed) {
-        Ok(true)
+    let mut keys = namesakes.iter().map(|ca| ca.public_key().raw);
+    if let Some(key) = keys.find(|key| signature::is_signed_by(list.as_raw(), key)) {
+        Ok(Some(key))
     } else if !signature::has_supported_algorithm(list.as_raw()) {
         Err(format!(
             "the revocation list of {issuer} is signed with a weak or unsupported algorithm: use SHA-256"
         ))
     } else if namesakes.is_empty() && trusted.iter().any(allows_intermediates) {
-        Ok(false)
+        Ok(None)
     } else {
         Err(format!(
             "none of the trusted CAs has signed the revocation list of {issuer}"

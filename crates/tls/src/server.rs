@@ -2,7 +2,11 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{ServerConfig, server::NoServerSessionStorage, sign::SingleCertAndKey};
+use rustls::{
+    ServerConfig,
+    server::{NoServerSessionStorage, danger::ClientCertVerifier},
+    sign::SingleCertAndKey,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -10,12 +14,13 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
-    Allowed, Flags, PeerCertificate, Protocols, TlsError,
+    Allowed, Flags, PeerCertificate, Protocols, Revocable, TlsError,
     error::explain,
     expiring_clients::ExpiringClients,
     expiry_log::ExpiryLog,
     files,
     reload::ReloadingValue,
+    revocable::Presented,
     trust::{self, ClientVerifier, TrustStore},
     validity::{CertificateStatus, Validity, unix_now_s},
 };
@@ -107,7 +112,7 @@ impl ServerFiles {
         }
     }
 
-    fn load(&self) -> Result<LoadedConfig, TlsError> {
+    fn load(&self, previous: Option<&LoadedConfig>) -> Result<LoadedConfig, TlsError> {
         let flags = self.flags;
         let provider = self
             .protocols
@@ -125,14 +130,21 @@ impl ServerFiles {
                 flag: flags.cert,
                 source,
             })?;
-        let builder = match &self.trusted_ca {
-            None => builder.with_no_client_auth(),
+        let verifier = match &self.trusted_ca {
+            None => None,
             Some(ca) => {
                 let trust_store = TrustStore::from_file(flags.ca, ca)?;
                 validities.extend(trust_store.validity(flags.ca));
                 let verifier = ClientVerifier::new(trust_store, self.allowed.clone(), provider)?;
-                builder.with_client_cert_verifier(Arc::new(verifier))
+                if let Some(previous) = previous.and_then(|loaded| loaded.verifier.as_ref()) {
+                    verifier.check_may_replace(previous)?;
+                }
+                Some(Arc::new(verifier))
             }
+        };
+        let builder = match &verifier {
+            None => builder.with_no_client_auth(),
+            Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
         };
 
         let mut config =
@@ -147,6 +159,7 @@ impl ServerFiles {
 
         Ok(LoadedConfig {
             config: Arc::new(config),
+            verifier,
             validities,
         })
     }
@@ -154,8 +167,19 @@ impl ServerFiles {
 
 struct LoadedConfig {
     config: Arc<ServerConfig>,
+    /// `None` if clients present no certificates.
+    verifier: Option<Arc<ClientVerifier>>,
     /// The periods in which the certificate and the trusted CAs are valid.
     validities: Vec<Validity>,
+}
+
+impl LoadedConfig {
+    fn verify(&self, client: &Presented) -> Result<(), rustls::Error> {
+        if let Some(verifier) = &self.verifier {
+            verifier.verify_client_cert(&client.leaf, &client.intermediates, client.time)?;
+        }
+        Ok(())
+    }
 }
 
 impl AsRef<[Validity]> for LoadedConfig {
@@ -228,7 +252,9 @@ impl ServerTls {
 
         Ok(ServerTls(ServerState {
             requires_client_certificate: files.trusted_ca.is_some(),
-            loaded_config: Arc::new(ReloadingValue::new(paths, move || files.load())?),
+            loaded_config: Arc::new(ReloadingValue::new(paths, move |previous| {
+                files.load(previous)
+            })?),
             expiry_log: ExpiryLog::default(),
             expiring_clients: Arc::default(),
         }))
@@ -243,15 +269,16 @@ impl ServerTls {
     pub async fn accept(
         &self,
         stream: TcpStream,
-    ) -> io::Result<(TlsStream<TcpStream>, Option<PeerCertificate>)> {
+    ) -> io::Result<(Revocable<TlsStream<TcpStream>>, Option<PeerCertificate>)> {
         let handshake = async {
             if !begins_tls(&stream).await? {
                 return Err(reject_plain_http(stream).await);
             }
 
-            let acceptor = TlsAcceptor::from(self.0.loaded_config.current().config.clone());
+            let loaded = self.0.loaded_config.current();
+            let acceptor = TlsAcceptor::from(loaded.config.clone());
             match acceptor.accept(stream).into_fallible().await {
-                Ok(stream) => Ok(stream),
+                Ok(stream) => Ok((stream, loaded)),
                 Err((error, stream)) => {
                     drain_and_close(stream).await;
                     Err(io::Error::other(explain(&error)))
@@ -259,7 +286,7 @@ impl ServerTls {
             }
         };
 
-        let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        let (stream, loaded) = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(result) => result?,
             Err(_) => {
                 return Err(io::Error::new(
@@ -278,7 +305,10 @@ impl ServerTls {
         }
 
         let peer = certificate.map(PeerCertificate::from_certificate);
-        Ok((stream, peer))
+        let rejection = Presented::from_handshake(socket, session).map(|client| {
+            client.wait_for_rejection(&self.0.loaded_config, loaded, LoadedConfig::verify)
+        });
+        Ok((Revocable::new(stream, rejection), peer))
     }
 }
 

@@ -13,7 +13,10 @@ use tokio::{
 };
 use tokio_rustls::client::TlsStream;
 
-use crate::error::{explain, is_tls_error};
+use crate::{
+    Revocable,
+    error::{explain, is_tls_error},
+};
 
 /// Any connection. Protocols that use this type are compiled once and not for each kind of
 /// connection.
@@ -30,7 +33,7 @@ pub enum Stream {
     /// Without TLS.
     Plain(TcpStream),
     /// With TLS.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<Revocable<TlsStream<TcpStream>>>),
 }
 
 impl Connection for Stream {

@@ -76,6 +76,14 @@ impl Allowed {
         self.common_names.is_empty() && self.hosts.is_empty()
     }
 
+    /// Fails if replacing the trusted certificates `previous` with `next` would undo a revocation.
+    fn check_replacement(&self, previous: &TrustStore, next: &TrustStore) -> Result<(), TlsError> {
+        match &self.revoked {
+            Some(file) => file.check_replacement(&previous.revocations, &next.revocations),
+            None => Ok(()),
+        }
+    }
+
     fn check_names(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let stand_in = StandIn::for_leaf(certificate).certificate;
         let parsed = ParsedCertificate::try_from(&stand_in)?;
@@ -428,6 +436,14 @@ impl ServerVerifier {
             provider,
         })
     }
+
+    /// Fails if using this verifier in place of `previous` would undo a revocation.
+    pub(crate) fn check_may_replace(&self, previous: &ServerVerifier) -> Result<(), TlsError> {
+        match (&previous.trusted, &self.trusted) {
+            (Some(previous), Some(next)) => self.allowed.check_replacement(previous, next),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -482,6 +498,12 @@ impl ClientVerifier {
             allowed,
             provider,
         })
+    }
+
+    /// Fails if using this verifier in place of `previous` would undo a revocation.
+    pub(crate) fn check_may_replace(&self, previous: &ClientVerifier) -> Result<(), TlsError> {
+        self.allowed
+            .check_replacement(&previous.trusted, &self.trusted)
     }
 }
 

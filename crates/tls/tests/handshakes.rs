@@ -11,8 +11,9 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_tls::{
-    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
+    Allowed, Alpn, AnyStream, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
     RevocationFile, ServerFiles, ServerTls, Version, cipher_suite, heard,
+    internals::server_certificate_status,
     testing::{Authority, Pair, Wanted, self_signed},
 };
 use rustls::{
@@ -665,13 +666,6 @@ async fn revoked_certificates_are_rejected() {
     } = fixture();
     let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, Wanted::default()));
     let list = ca.revoke(&[&alice]);
-    let with_revocation_list = |path: &PathBuf| Allowed {
-        revoked: Some(RevocationFile {
-            flag: "--client-crl-file",
-            path: path.clone(),
-        }),
-        ..Allowed::default()
-    };
 
     // Bob's certificate is also trusted itself, which does not help once it is revoked.
     let trusted = dir.path().join("trusted.pem");
@@ -679,7 +673,7 @@ async fn revoked_certificates_are_rejected() {
         .map(|path| std::fs::read_to_string(path).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
     let files_with_list = |list| ServerFiles {
-        allowed: with_revocation_list(list),
+        allowed: revocation_list(PathBuf::clone(list)),
         ..server_files(&pair, Some(trusted.clone()))
     };
     let tls = ServerTls::load(files_with_list(&list)).unwrap();
@@ -721,7 +715,7 @@ async fn revoked_certificates_are_rejected() {
 
     // A client with the same list rejects the server.
     let checking_client = ClientFiles {
-        allowed: with_revocation_list(&list),
+        allowed: revocation_list(list.clone()),
         ..client_files(&ca, Some(&foreign))
     };
     let (address, _server_task) = spawn_server(tls.clone()).await;
@@ -777,18 +771,30 @@ async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
 #[tokio::test]
 async fn sessions_are_resumed_only_without_client_certificates() {
     let fixture = fixture();
+    let mut roots = RootCertStore::empty();
+    let ca = CertificateDer::from_pem_file(fixture.ca.cert()).unwrap();
+    roots.add(ca).unwrap();
+    let chain = vec![CertificateDer::from_pem_file(&fixture.server.cert).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(&fixture.server.key).unwrap();
+    let config = ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)
+        .unwrap();
+
     for (trusted, second_handshake) in [
         (None, HandshakeKind::Resumed),
         (Some(fixture.ca.cert()), HandshakeKind::Full),
     ] {
         let tls = ServerTls::load(server_files(&fixture.server, trusted)).unwrap();
-        let client = ClientTls::load(client_files(&fixture.ca, Some(&fixture.server))).unwrap();
+        let client = TlsConnector::from(Arc::new(config.clone()));
 
         for expected in [HandshakeKind::Full, second_handshake] {
             let (address, _server_task) = spawn_server(tls.clone()).await;
             let socket = TcpStream::connect(address).await.unwrap();
             let mut stream = client
-                .connect(socket, "localhost", Alpn::Http1)
+                .connect("localhost".try_into().unwrap(), socket)
                 .await
                 .unwrap();
             // With TLS 1.3, the session ticket arrives after the handshake and must be read.
@@ -923,4 +929,107 @@ fn errors_name_the_flag_and_the_file() {
         flags_error(Some(cert), Some(key), client_auth),
         "--client-cert-auth needs --trusted-ca-file, the trusted CAs of clients"
     );
+}
+
+fn revocation_list(path: PathBuf) -> Allowed {
+    Allowed {
+        revoked: Some(RevocationFile {
+            flag: "--crl-file",
+            path,
+        }),
+        ..Allowed::default()
+    }
+}
+
+/// Opens a connection, and returns the server's end and the client's.
+async fn open_connection(server: &ServerTls, client: ClientFiles) -> (AnyStream, AnyStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let outgoing = TcpStream::connect(listener.local_addr().unwrap()).await;
+    let (incoming, _) = listener.accept().await.unwrap();
+    let client = ClientTls::load(client).unwrap();
+    let ((accepted, _), connected) = tokio::try_join!(
+        server.accept(incoming),
+        client.connect(outgoing.unwrap(), "localhost", Alpn::Http1)
+    )
+    .unwrap();
+    (Box::new(accepted), Box::new(connected))
+}
+
+/// Waits until an idle connection fails, and checks that nothing can be sent on it either.
+async fn assert_ended(stream: &mut AnyStream) {
+    let read = tokio::time::timeout(Duration::from_secs(60), stream.read_u8()).await;
+    let kind = read.unwrap().unwrap_err().kind();
+    assert_eq!(kind, io::ErrorKind::ConnectionAborted);
+    stream.write_all(b"secret").await.unwrap_err();
+}
+
+#[tokio::test]
+async fn open_connections_end_when_their_certificate_is_no_longer_accepted() {
+    let Fixture {
+        dir,
+        ca,
+        other_ca,
+        server,
+    } = fixture();
+    let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, Wanted::default()));
+    let carol = other_ca.issue("carol", Wanted::default());
+    let trusted = dir.path().join("trusted.pem");
+    let texts = [ca.cert(), other_ca.cert()].map(|path| std::fs::read_to_string(path).unwrap());
+    std::fs::write(&trusted, texts.concat()).unwrap();
+    let allowed = revocation_list(ca.revoke(&[]));
+    let tls = ServerTls::load(ServerFiles {
+        allowed: allowed.clone(),
+        ..server_files(&server, Some(trusted.clone()))
+    })
+    .unwrap();
+
+    let (mut to_alice, _alice) = open_connection(&tls, client_files(&ca, Some(&alice))).await;
+    let (mut to_bob, mut at_bob) = open_connection(&tls, client_files(&ca, Some(&bob))).await;
+    let (mut to_carol, _carol) = open_connection(&tls, client_files(&ca, Some(&carol))).await;
+    // Like a member, this client also checks the server against the list.
+    let member = ClientFiles {
+        allowed,
+        ..client_files(&ca, Some(&bob))
+    };
+    let (_to_member, mut at_member) = open_connection(&tls, member).await;
+
+    ca.revoke(&[&alice, &server]);
+    std::fs::copy(ca.cert(), &trusted).unwrap();
+
+    for stream in [&mut to_alice, &mut to_carol, &mut at_member] {
+        assert_ended(stream).await;
+    }
+    to_bob.write_u8(7).await.unwrap();
+    assert_eq!(at_bob.read_u8().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn an_older_revocation_list_is_refused() {
+    let fixture = fixture();
+    let ca = &fixture.ca;
+    let alice = ca.issue("alice", Wanted::default());
+    let older_list = std::fs::read(ca.revoke(&[])).unwrap();
+    let path = ca.revoke(&[&alice]);
+    let tls = ServerTls::load(ServerFiles {
+        allowed: revocation_list(path.clone()),
+        ..server_files(&fixture.server, Some(ca.cert()))
+    })
+    .unwrap();
+
+    std::fs::write(path, older_list).unwrap();
+    let refused = async {
+        while !server_certificate_status(&tls)
+            .failure
+            .is_some_and(|reason| reason.contains("install that CA's latest list"))
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), refused)
+        .await
+        .unwrap();
+
+    let (address, _server_task) = spawn_server(tls).await;
+    let error = fetch_greeting(&address, client_files(ca, Some(&alice))).await;
+    assert!(error.unwrap_err().contains("revoked"));
 }
