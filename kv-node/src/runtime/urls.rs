@@ -1,6 +1,6 @@
 //! The URLs in etcd's flags: those to listen on, and those to advertise.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use kv_tls::address::{Address, AddressError};
 
@@ -50,6 +50,14 @@ impl Listen {
             (true, true) => "unixs",
         };
         format!("{scheme}://{}", self.address)
+    }
+
+    /// Whether only this machine can connect.
+    pub(crate) fn is_local(&self) -> bool {
+        let address = self.address.parse::<SocketAddr>();
+        self.is_socket
+            || self.address.starts_with("localhost:")
+            || address.is_ok_and(|address| address.ip().to_canonical().is_loopback())
     }
 
     /// The URLs of this address, one for each protocol.

@@ -4,7 +4,6 @@ mod self_signed;
 
 use std::path::{Path, PathBuf};
 
-use kv_process::internals::format_with_causes;
 use kv_tls::{
     CipherSuite, ClientFiles, ClientTls, Protocols, RevocationFile, ServerFiles, ServerName,
     ServerTls, TlsError, Version, cipher_suite,
@@ -58,6 +57,16 @@ pub enum TlsFlagsError {
     UnknownSuite(String),
     #[error("{flag}: {url} needs a certificate: specify {} and {}", files.cert, files.key)]
     NoCertificate {
+        flag: &'static str,
+        url: String,
+        files: FlagNames,
+    },
+    #[error(
+        "{flag}: {url} would accept connections without a certificate, despite {}: use https://, listen on 127.0.0.1, or remove {} \
+         and {}",
+        files.ca, files.ca, files.client_auth
+    )]
+    UnprotectedUrl {
         flag: &'static str,
         url: String,
         files: FlagNames,
@@ -232,6 +241,11 @@ impl TlsArgs {
             files.protocols = protocols.clone();
         }
 
+        check_certificates_are_enforced(
+            client_listeners,
+            client_port.as_ref(),
+            "--listen-client-urls",
+        )?;
         check_listen_urls(
             client_listeners,
             client_port.is_some(),
@@ -277,14 +291,13 @@ impl TlsArgs {
     }
 
     /// Replaces the certificate for connections to members with the one that is given only for
-    /// them. If that cannot be used, the node still starts, as it did in releases that ignored
-    /// these flags.
+    /// them.
     fn with_peer_client_certificate(&self, default_files: ClientFiles) -> ClientFiles {
         if self.peer_client_cert_file.is_none() && self.peer_client_key_file.is_none() {
             return default_files;
         }
 
-        let files = ClientFiles {
+        ClientFiles {
             cert: self.peer_client_cert_file.clone(),
             key: self.peer_client_key_file.clone(),
             flags: FlagNames {
@@ -292,18 +305,7 @@ impl TlsArgs {
                 key: "--peer-client-key-file",
                 ..PEER_FLAGS
             },
-            ..default_files.clone()
-        };
-
-        match ClientTls::load(files.clone()) {
-            Ok(_) => files,
-            Err(error) => {
-                tracing::warn!(
-                    "connecting to members with --peer-cert-file: {}",
-                    format_with_causes(&error)
-                );
-                default_files
-            }
+            ..default_files
         }
     }
 
@@ -424,6 +426,26 @@ fn parse_cipher_suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, Tls
     }
 
     Ok((!suites.is_empty()).then_some(suites))
+}
+
+/// Fails if a port requires certificates, but other machines can avoid that by not using TLS.
+fn check_certificates_are_enforced(
+    listen: &[Listen],
+    files: Option<&ServerFiles>,
+    flag: &'static str,
+) -> Result<(), TlsFlagsError> {
+    let files = files.filter(|files| files.trusted_ca.is_some());
+    let unprotected = listen.iter().find(|it| it.http && !it.is_local());
+    let Some((files, endpoint)) = files.zip(unprotected) else {
+        return Ok(());
+    };
+
+    let with_tls = false;
+    Err(TlsFlagsError::UnprotectedUrl {
+        flag,
+        url: endpoint.url(with_tls),
+        files: files.flags,
+    })
 }
 
 /// As in etcd, https requires a certificate, but a certificate without https only causes a warning.
@@ -562,6 +584,13 @@ impl Tls {
         Ok(())
     }
 
+    /// Fails if a new member would accept other machines without the certificates that it requires.
+    /// An existing member may do that, because a cluster moves to TLS in two steps: all members get
+    /// their certificates, and then each one an https URL.
+    pub(crate) fn check_new_member(&self, listeners: &[Listen]) -> Result<(), TlsFlagsError> {
+        check_certificates_are_enforced(listeners, self.peer.as_ref(), "--listen-peer-urls")
+    }
+
     /// Warnings about peer ports that are accessible to non-members. This is not an error, because
     /// it is etcd's default, and in some clusters only the network protects these ports.
     ///
@@ -599,5 +628,45 @@ impl Tls {
             );
         }
         Ok(warnings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listeners(urls: &str) -> Vec<Listen> {
+        let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
+        urls::parse_listen_urls(&urls, "").unwrap()
+    }
+
+    #[test]
+    fn a_trusted_ca_rules_out_plain_urls_beyond_loopback() {
+        let file = || Some(PathBuf::from("file"));
+        let args = TlsArgs {
+            cert_file: file(),
+            key_file: file(),
+            trusted_ca_file: file(),
+            peer_cert_file: file(),
+            peer_key_file: file(),
+            peer_trusted_ca_file: file(),
+            ..TlsArgs::default()
+        };
+
+        for (urls, is_accepted) in [
+            ("https://0.0.0.0:1,http://127.0.0.1:2,unix://socket", true),
+            ("http://0.0.0.0:1", false),
+            ("https://0.0.0.0:1,http://0.0.0.0:1", false),
+            ("https://0.0.0.0:1,http://host:2", false),
+        ] {
+            let listen = listeners(urls);
+            let for_clients = args.config(&listen, &[], &[], &[]);
+            assert_eq!(for_clients.is_ok(), is_accepted, "{urls}");
+
+            // An existing member may be on its way to TLS.
+            let for_peers = args.config(&[], &listen, &[], &[]).unwrap();
+            let for_new_member = for_peers.check_new_member(&listen);
+            assert_eq!(for_new_member.is_ok(), is_accepted, "{urls}");
+        }
     }
 }

@@ -1,7 +1,5 @@
 //! Warns if other machines can use the store without any credentials.
 
-use std::net::SocketAddr;
-
 use kv_core::{Caller, internals::AccessRequest};
 use kv_tls::{ServerTls, internals::requires_client_certificate};
 
@@ -12,16 +10,9 @@ pub(super) fn exposed_urls(listen: &[Listen], tls: Option<&ServerTls>) -> Vec<St
     let needs_certificate = tls.is_some_and(requires_client_certificate);
     listen
         .iter()
-        .filter(|endpoint| !is_local(endpoint) && (endpoint.http || !needs_certificate))
+        .filter(|endpoint| !endpoint.is_local() && (endpoint.http || !needs_certificate))
         .map(|endpoint| endpoint.url(!endpoint.http))
         .collect()
-}
-
-fn is_local(endpoint: &Listen) -> bool {
-    let address = endpoint.address.parse::<SocketAddr>();
-    endpoint.is_socket
-        || endpoint.address.starts_with("localhost:")
-        || address.is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }
 
 /// Logs the warning unless authentication is enabled, which a node knows once it has caught up.
