@@ -85,6 +85,9 @@ pub enum ApiError {
     /// A user that was created without a password cannot be given one.
     #[error("the user cannot have a password")]
     PasswordlessUser,
+    /// After this change of users, nobody could log in as an administrator.
+    #[error("no administrator could log in")]
+    Lockout,
     /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
     RefusedInLockService(kv_core::Error),
@@ -175,6 +178,7 @@ impl ApiError {
             ApiError::Password(PasswordError::TooMany) => table::TOO_MANY_LOGINS,
             ApiError::Password(PasswordError::Unavailable) => table::PASSWORD_UNAVAILABLE,
             ApiError::PasswordlessUser => table::NO_PASSWORD_USER,
+            ApiError::Lockout => table::ADMIN_LOCKOUT,
             ApiError::NoSigningKey(_) => table::VERIFY_ONLY,
             // In etcd, the lock and election services are clients of the KV service, and the client
             // library drops the gRPC code.
@@ -385,6 +389,7 @@ mod tests {
             ApiError::NoConnection,
             ApiError::UnexpectedResponse,
             ApiError::PasswordlessUser,
+            ApiError::Lockout,
             ApiError::LoginWithoutLeader(ReadBarrierError::NoLeader),
             ApiError::RefusedInLockService(Error::LeaseNotFound),
             ApiError::SessionExpired,

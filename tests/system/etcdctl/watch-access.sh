@@ -1,5 +1,5 @@
 #!/bin/bash
-# Watches that are open while authentication is enabled, and while a role is revoked.
+# Watches that are open while authentication is enabled, a password is set, and a role is revoked.
 # shellcheck source=/dev/null
 . ./lib.sh
 
@@ -48,8 +48,14 @@ admin put key value-2
 until_printed value-2 cat "$WORK/etcdctl"
 until_printed value-2 cat "$WORK/quorate"
 
-admin user revoke-role app app
+# This ends the streams too. The password stays the same, so the clients log in again.
+admin user passwd app --interactive=false <<<secret
 admin put key value-3
+until_printed value-3 cat "$WORK/etcdctl"
+until_printed value-3 cat "$WORK/quorate"
+
+admin user revoke-role app app
+admin put key value-4
 for name in etcdctl quorate anonymous-etcdctl anonymous-quorate; do
     report "$name"
 done

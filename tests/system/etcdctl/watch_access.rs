@@ -1,5 +1,5 @@
-//! Real clients resume their watches after `auth enable`, and lose them with their permission.
-//! etcd keeps delivering instead, so there is no transcript to compare with.
+//! Real clients resume their watches after `auth enable` and `user passwd`, and lose them with
+//! their permission. etcd keeps delivering instead, so there is no transcript to compare with.
 
 use super::{run_script, target::Target};
 
@@ -18,8 +18,8 @@ async fn watches_resume_after_auth_enable_and_end_after_revocation() {
     // Each line has the name of a watcher, the values that it received, and any final error.
     assert_eq!(
         transcript,
-        "etcdctl: value-1 value-2\n\
-         quorate: value-1 value-2\n\
+        "etcdctl: value-1 value-2 value-3\n\
+         quorate: value-1 value-2 value-3\n\
          anonymous-etcdctl: value-1 user name is empty\n\
          anonymous-quorate: value-1 user name is empty\n"
     );

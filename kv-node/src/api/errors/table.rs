@@ -518,6 +518,12 @@ errors! {
         "no_password_user",
         "quorate: the user was created with --no-password, and cannot have a password",
     );
+    const ADMIN_LOCKOUT: ErrorInfo = not_executed(
+        Code::FailedPrecondition,
+        Http::CONFLICT,
+        "admin_lockout",
+        "quorate: no administrator could log in afterwards: first add a user with a password and the role root, or start the nodes with --client-cert-auth",
+    );
     const VERIFY_ONLY: ErrorInfo = not_executed(
         Code::FailedPrecondition,
         Http::CONFLICT,

@@ -30,7 +30,7 @@ use crate::{
             session::{Session, is_for_diagnosis},
         },
     },
-    security::auth::{Source, TokenScope, decode_bcrypt_hash},
+    security::auth::{TokenScope, decode_bcrypt_hash},
 };
 
 /// How long a login for diagnosis waits for a leader that may have failed.
@@ -49,9 +49,8 @@ impl AuthService {
         command: AuthCommand,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let description = command.to_string();
-        if affects_quota_role(&command) {
+        if let Some(error) = self.find_objection(session, &command).await? {
             session.authorize(AccessRequest::Admin).await?;
-            let error = ApiError::ReservedRole;
             session
                 .audit_context()
                 .log("auth", Some(&error), |line| line.detail = Some(description));
@@ -75,6 +74,25 @@ impl AuthService {
         Ok(Some(self.api.header(revision)))
     }
 
+    /// Why this node does not propose a change, if there is a reason.
+    async fn find_objection(
+        &self,
+        session: &Session,
+        command: &AuthCommand,
+    ) -> Result<Option<ApiError>, ApiError> {
+        if affects_quota_role(command) {
+            return Ok(Some(ApiError::ReservedRole));
+        }
+
+        // The previous change of the users may have gone through another member.
+        session
+            .retry_while_leaderless(|| self.api.read_barrier())
+            .await?;
+        let node = self.api.node();
+        let would_lock_out = node.authenticator().would_lock_out(node.store(), command);
+        Ok(would_lock_out.then_some(ApiError::Lockout))
+    }
+
     /// Waits until this node is up to date, and checks the caller's permission. Returns the header
     /// of the response.
     async fn authorize(
@@ -96,11 +114,10 @@ impl AuthService {
         password: String,
     ) -> Result<Option<PasswordHash>, ApiError> {
         // Passwords wait in a bounded queue, and a full queue is recorded as a rejection.
-        let hashing = self
-            .api
-            .node()
+        let node = self.api.node();
+        let hashing = node
             .authenticator()
-            .hash_password(session.source(), password);
+            .hash_password(node.store(), session.source(), password);
         hashing
             .await
             .map_err(ApiError::from)
@@ -157,9 +174,7 @@ impl AuthService {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let store = self.api.node().store();
         let authenticator = self.api.node().authenticator();
-        // The user's hash, if it is a bcrypt hash that should be replaced with Argon2id.
-        let outdated_hash = authenticator.outdated_hash(store, &name, &password);
-        let login = authenticator.login(store, source, name.clone(), password.clone(), scope, salt);
+        let login = authenticator.login(store, source, name.clone(), password, scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|error| {
             session.record_if_queue_full(error);
 
@@ -171,18 +186,6 @@ impl AuthService {
             // The line in the audit log needs no further fields.
             AuditContext { node, user, source }.log("login", Some(error), |_| {});
         })?;
-
-        if let Some(old_hash) = outdated_hash
-            && scope == TokenScope::Full
-        {
-            kv_process::spawn(rehash_password(
-                self.api.clone(),
-                source,
-                name,
-                password,
-                old_hash,
-            ));
-        }
 
         Ok(pb::AuthenticateResponse {
             header: Some(self.api.header(store.revision())),
@@ -441,41 +444,6 @@ impl AuthService {
         };
         let header = self.propose_change(session, command).await?;
         Ok(pb::AuthRoleRevokePermissionResponse { header })
-    }
-}
-
-/// Replaces the outdated hash of a user who has just logged in with this password, unless the hash
-/// has changed meanwhile. While other passwords wait to be checked, or another replacement is in
-/// progress, it does nothing and leaves the work to a later login.
-async fn rehash_password(
-    api: Api,
-    source: Source,
-    name: String,
-    password: String,
-    old_hash: PasswordHash,
-) {
-    let authenticator = api.node().authenticator();
-    let Ok(_rehash_guard) = authenticator.rehash_lock.try_lock() else {
-        return;
-    };
-    if !authenticator.is_idle() {
-        return;
-    }
-    let stored_hash = authenticator.outdated_hash(api.node().store(), &name, &password);
-    if stored_hash.as_ref() != Some(&old_hash) {
-        return;
-    }
-
-    let Ok(Some(new_hash)) = authenticator.hash_password(source, password).await else {
-        return;
-    };
-    let command = Command::Auth(AuthCommand::UserRehash {
-        name,
-        old: old_hash,
-        new: new_hash,
-    });
-    if let Err(error) = api.node().propose(command, api.deadline()).await {
-        tracing::debug!(%error, "cannot replace a password hash");
     }
 }
 

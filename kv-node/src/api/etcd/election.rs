@@ -187,7 +187,7 @@ impl LeaderObserver {
         };
 
         // This node has applied the changes that it is notified of, so it needs no quorum. The
-        // permit replaces the check of the token, which a new password would invalidate.
+        // permit decides whether the caller may see them.
         let (revision, mut result) = session
             .range_as_caller(&mut MemoryClaim::exempt(), &Caller::Node, &range)
             .await?;

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use kv_core::{Alarm, AlarmChange, AlarmKind, Command, internals::AccessRequest};
@@ -383,7 +383,17 @@ impl MaintenanceService {
         if was_seeding || self.api.node().is_seeding() {
             return Err(ApiError::not_promoted());
         }
-        Ok(chunks)
+
+        // The caller can lose its permission while it reads.
+        let session = session.clone();
+        let chunks = chunks.and_then(move |chunk| {
+            let session = session.clone();
+            async move {
+                let permission = session.check_permission(AccessRequest::Admin).await;
+                permission.map(|()| chunk).map_err(Status::from)
+            }
+        });
+        Ok(chunks.boxed())
     }
 }
 

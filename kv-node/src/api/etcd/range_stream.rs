@@ -3,10 +3,10 @@
 //! and `more`.
 //!
 //! A slow client does not delay compaction. If keys that it has yet to read are compacted, the
-//! stream ends with etcd's error for that.
+//! stream ends with etcd's error for that. It also ends when the caller loses its permission.
 
 use futures::Stream;
-use kv_core::{Range, SortOrder, SortTarget};
+use kv_core::{KeyRange, Range, SortOrder, SortTarget, internals::AccessRequest};
 use kv_proto::etcdserverpb as pb;
 use kv_store::RangePieces;
 use tonic::Status;
@@ -47,9 +47,15 @@ pub(super) async fn stream_pieces(
     let pieces = session.range_pieces(claim, &range, consistency).await?;
 
     Ok(futures::stream::unfold(Some(pieces), move |remaining| {
-        let session = session.clone();
+        let (session, range) = (session.clone(), range.clone());
         async move {
-            let (piece, remaining) = read_next_piece(&session, remaining?).await;
+            let remaining = remaining?;
+            let keys = KeyRange::new(&range.key, &range.range_end);
+            let (piece, remaining) = match session.check_permission(AccessRequest::Read(keys)).await
+            {
+                Ok(()) => read_next_piece(&session, remaining).await,
+                Err(error) => (Err(error), None),
+            };
             Some((piece.map_err(Status::from), remaining))
         }
     }))

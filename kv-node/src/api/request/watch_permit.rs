@@ -1,7 +1,7 @@
 //! Checks the permission of a watch for as long as it is open.
 //!
-//! Credentials are checked only at its creation, so it survives token expiry and a new password.
-//! After that, it needs its user to exist and to have read permission.
+//! It needs its user to exist and to have read permission. It survives the expiry of its token, but
+//! not a change of the password for which the token was issued.
 
 use std::{sync::Arc, time::Duration};
 
@@ -91,13 +91,22 @@ impl WatchPermit {
         )?;
         // `end` is set once the account no longer stands for the current user of that name.
         match account.end.get() {
-            None => Ok(()),
+            None => check_password_is_unchanged(session).await,
             Some(AccountEnd::Deleted) => Err(AuthError::PermissionDenied.into()),
             // A snapshot or standby replication has brought other credentials for this name, which
             // may or may not belong to the same user.
             Some(AccountEnd::Replaced) => Err(ApiError::LoginRequired),
         }
     }
+}
+
+/// Asks for a new login if the stream's token is older than its user's password. A certificate does
+/// not depend on the password.
+async fn check_password_is_unchanged(session: &Session) -> Result<(), ApiError> {
+    let caller = Box::pin(session.caller()).await?;
+    let store = session.node().store();
+    let result = store.authorize(&caller, AccessRequest::User);
+    result.map_err(|_| ApiError::LoginRequired)
 }
 
 /// Whether this node has caught up with its cluster. It does not wait for an election, which would

@@ -183,6 +183,10 @@ impl Jwt {
         jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|_| NoSigningKey)
     }
 
+    pub(super) fn can_sign(&self) -> bool {
+        self.signing_key.is_some()
+    }
+
     pub(super) fn verify(&self, token: &[u8], now: Duration) -> Option<Bearer> {
         let decoded =
             jsonwebtoken::decode::<PresentedClaims>(token, &self.verifying_key, &self.validation)

@@ -15,6 +15,7 @@ mod bearer;
 mod diagnosis;
 mod extensions;
 mod jwt;
+mod lockout;
 mod options;
 mod password_queue;
 mod passwords;
@@ -26,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use kv_core::{Auth, AuthError, Caller, PasswordHash, Secret};
+use kv_core::{Auth, AuthCommand, AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
 use bearer::Bearer;
@@ -36,7 +37,8 @@ pub(crate) use extensions::{EXTENSIONS_BYTES_MAX, LifetimeChange, TokenExtension
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
-pub(crate) use passwords::{PasswordError, PasswordService, decode_bcrypt_hash};
+use passwords::{Expected, PasswordService, bcrypt_cost_of};
+pub(crate) use passwords::{PasswordError, decode_bcrypt_hash};
 // `Source` says where a request comes from.
 pub(crate) use source::{ConnectionInfo, Source};
 
@@ -123,8 +125,8 @@ pub(crate) struct Authenticator {
     extensions: Arc<TokenExtensions>,
     diagnosis_ttl: Duration,
     passwords: PasswordService,
-    /// Held while a bcrypt password hash from etcd is replaced with a new one.
-    pub(crate) rehash_lock: Arc<tokio::sync::Mutex<()>>,
+    /// `--bcrypt-cost`.
+    bcrypt_cost: Option<u32>,
     accepts_certificates: bool,
     local_salt: Arc<OnceLock<Secret>>,
     clock: UnixClock,
@@ -140,8 +142,8 @@ impl Authenticator {
             tokens: options.load_token_provider()?,
             extensions: Arc::new(TokenExtensions::new(options.simple_ttl, clock.clone())),
             diagnosis_ttl: options.simple_ttl,
-            passwords: PasswordService::new(options.bcrypt_cost),
-            rehash_lock: Arc::default(),
+            passwords: PasswordService::default(),
+            bcrypt_cost: options.bcrypt_cost,
             local_salt: Arc::default(),
             accepts_certificates: options.client_certificates,
             clock,
@@ -242,7 +244,13 @@ impl Authenticator {
         });
         let secret = secret.ok_or(AuthError::NotEnabled)?;
 
-        if !self.passwords.verify(from, &name, password, hashed).await? {
+        let bcrypt_cost = self.bcrypt_cost(store);
+        let expected = hashed.map_or(Expected::Nothing { bcrypt_cost }, Expected::Hash);
+        if !self
+            .passwords
+            .verify(from, &name, password, expected)
+            .await?
+        {
             // If the password is given separately, clients send all of `--user NAME:PASSWORD` as
             // the name, so log nothing after a colon.
             let without_password = name.split_inclusive(':').next().unwrap_or_default();
@@ -267,21 +275,21 @@ impl Authenticator {
         })
     }
 
-    /// The user's hash, if it should be replaced once the user has logged in with this password.
-    /// That applies to bcrypt hashes, such as those from etcd, on a node that uses Argon2id.
-    pub(crate) fn outdated_hash(
-        &self,
-        store: &Store,
-        name: &str,
-        password: &str,
-    ) -> Option<PasswordHash> {
-        let hashed = store.auth(|auth| auth.user(name).and_then(|user| user.password.clone()));
-        hashed.filter(|hashed| self.passwords.is_outdated(password, hashed))
+    /// The cost at which new passwords are hashed with bcrypt; `None` for Argon2id. Without a flag,
+    /// that follows root's password, so a cluster that came from etcd can return there.
+    fn bcrypt_cost(&self, store: &Store) -> Option<u32> {
+        self.bcrypt_cost.or_else(|| {
+            store.auth(|auth| bcrypt_cost_of(auth.user(lockout::ROOT)?.password.as_ref()?))
+        })
     }
 
-    /// Whether no client is waiting for its password to be checked.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.passwords.is_idle()
+    /// Whether no administrator could log in to this node after the change.
+    pub(crate) fn would_lock_out(&self, store: &Store, change: &AuthCommand) -> bool {
+        // A node that only verifies tokens relies on another system to issue them.
+        let has_other_issuer = matches!(&self.tokens, TokenProvider::Jwt(jwt) if !jwt.can_sign());
+        !self.accepts_certificates
+            && !has_other_issuer
+            && store.auth(|auth| lockout::leaves_no_admin_password(auth, change))
     }
 
     /// Hashes a new password; `None` if it is empty. A user without a hash cannot log in.
@@ -290,13 +298,15 @@ impl Authenticator {
     /// See [`PasswordError`].
     pub(crate) async fn hash_password(
         &self,
+        store: &Store,
         from: Source,
         password: String,
     ) -> Result<Option<PasswordHash>, PasswordError> {
         if password.is_empty() {
             return Ok(None);
         }
-        self.passwords.hash(from, password).await.map(Some)
+        let hashing = self.passwords.hash(from, password, self.bcrypt_cost(store));
+        hashing.await.map(Some)
     }
 }
 

@@ -39,7 +39,8 @@ pub struct AuthOptions {
     /// Whether a request without a token belongs to the user named by the common name of the
     /// client's certificate.
     pub client_certificates: bool,
-    /// Hashes passwords with bcrypt at this cost, as etcd does, instead of Argon2id.
+    /// Hashes passwords with bcrypt at this cost, as etcd does, instead of Argon2id. `None`
+    /// follows root's password.
     pub bcrypt_cost: Option<u32>,
 }
 

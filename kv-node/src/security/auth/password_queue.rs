@@ -115,11 +115,6 @@ impl<J> Default for PasswordQueue<J> {
 }
 
 impl<J> PasswordQueue<J> {
-    /// Whether the queue is empty.
-    pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
     /// Adds an attempt to the queue. If the queue is full, returns the job that is dropped.
     pub(super) fn push(&mut self, attempt: PasswordAttempt, job: J) -> Option<J> {
         // Hosts that are new in the queue come after those that are already waiting.

@@ -1,12 +1,13 @@
 //! Hashes and checks passwords, one at a time, on a thread with low priority.
 //!
-//! New hashes are made with Argon2id. etcd knows only bcrypt, so nodes that might be replaced by
-//! etcd again can use that.
+//! New hashes are made with Argon2id. etcd knows only bcrypt, so a cluster that might return to
+//! etcd uses that: the caller then passes a `bcrypt_cost`. A stored hash is never replaced.
 //!
 //! The queue is shared fairly among `Source`s, the addresses from which requests come.
 
 use std::{
-    sync::{Arc, OnceLock},
+    collections::BTreeMap,
+    sync::Arc,
     thread::{self, JoinHandle},
     time::Instant,
 };
@@ -46,10 +47,9 @@ pub(crate) struct PasswordService(Arc<PasswordWorker>);
 
 #[derive(Debug, Default)]
 struct PasswordWorker {
-    /// Uses bcrypt at this cost instead of Argon2id.
-    bcrypt_cost: Option<u32>,
-    /// The hash of a random password, for users that do not exist or have no password.
-    dummy_hash: OnceLock<PasswordHash>,
+    /// The hash of a random password for each bcrypt cost, and for Argon2id. It stands in for users
+    /// that do not exist or have no password.
+    dummy_hashes: Mutex<BTreeMap<Option<u32>, PasswordHash>>,
     queue: Mutex<WorkerQueue>,
     job_added: Condvar,
 }
@@ -64,32 +64,31 @@ struct WorkerQueue {
 /// A password to hash or check, and the channel for the result.
 #[derive(Debug)]
 enum PasswordJob {
-    /// The result is `None` if hashing fails.
-    Hash(String, oneshot::Sender<Option<PasswordHash>>),
-    /// The hash is `None` if the user does not exist or has no password.
-    Verify(String, Option<PasswordHash>, oneshot::Sender<bool>),
+    Hash {
+        password: String,
+        bcrypt_cost: Option<u32>,
+        /// Receives `None` if hashing fails.
+        result_sender: oneshot::Sender<Option<PasswordHash>>,
+    },
+    Verify {
+        password: String,
+        expected: Expected,
+        result_sender: oneshot::Sender<bool>,
+    },
+}
+
+/// What a password is compared with.
+#[derive(Debug)]
+pub(crate) enum Expected {
+    Hash(PasswordHash),
+    /// The user does not exist or has no password. The check takes as long as for a new hash.
+    Nothing {
+        bcrypt_cost: Option<u32>,
+    },
 }
 
 impl PasswordService {
-    /// Hashes passwords with bcrypt at this cost, or with Argon2id.
-    pub(crate) fn new(bcrypt_cost: Option<u32>) -> PasswordService {
-        PasswordService(Arc::new(PasswordWorker {
-            bcrypt_cost,
-            ..PasswordWorker::default()
-        }))
-    }
-
-    /// Whether a password that matches this hash should be hashed again.
-    pub(crate) fn is_outdated(&self, password: &str, hashed: &PasswordHash) -> bool {
-        self.0.bcrypt_cost.is_none() && hashed.is_bcrypt() && is_bcrypt_safe(password)
-    }
-
-    /// Whether no password is waiting.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.0.queue.lock().jobs.is_empty()
-    }
-
-    /// Hashes a password with a new salt.
+    /// Hashes a password with a new salt, with bcrypt at this cost or else with Argon2id.
     ///
     /// # Errors
     /// See [`PasswordError`].
@@ -97,11 +96,16 @@ impl PasswordService {
         &self,
         source: Source,
         password: String,
+        bcrypt_cost: Option<u32>,
     ) -> Result<PasswordHash, PasswordError> {
         let (result_sender, hashed) = oneshot::channel();
         self.enqueue(
             PasswordAttempt::new(source, None),
-            PasswordJob::Hash(password, result_sender),
+            PasswordJob::Hash {
+                password,
+                bcrypt_cost,
+                result_sender,
+            },
         )?;
 
         // The channel closes if the job is evicted from a full queue.
@@ -119,12 +123,16 @@ impl PasswordService {
         source: Source,
         user: &str,
         password: String,
-        hashed: Option<PasswordHash>,
+        expected: Expected,
     ) -> Result<bool, PasswordError> {
         let (result_sender, is_correct) = oneshot::channel();
         self.enqueue(
             PasswordAttempt::new(source, Some(user)),
-            PasswordJob::Verify(password, hashed, result_sender),
+            PasswordJob::Verify {
+                password,
+                expected,
+                result_sender,
+            },
         )?;
         is_correct.await.map_err(|_| PasswordError::TooMany)
     }
@@ -183,15 +191,13 @@ impl PasswordWorker {
     fn run_job(&self, attempt: PasswordAttempt, job: PasswordJob) {
         match job {
             // A caller that is gone does not learn the result, so it does not count as an attempt.
-            PasswordJob::Verify(_, _, result_sender) if result_sender.is_closed() => {}
-            PasswordJob::Verify(password, hashed, result_sender) => {
-                let expected = match &hashed {
-                    Some(hashed) => hashed,
-                    None => self
-                        .dummy_hash
-                        .get_or_init(|| random_password_hash(self.bcrypt_cost)),
-                };
-                let is_correct = matches_hash(&password, expected) && hashed.is_some();
+            PasswordJob::Verify { result_sender, .. } if result_sender.is_closed() => {}
+            PasswordJob::Verify {
+                password,
+                expected,
+                result_sender,
+            } => {
+                let is_correct = self.is_correct(&password, expected);
 
                 self.queue
                     .lock()
@@ -200,8 +206,26 @@ impl PasswordWorker {
                 // The caller may have gone away in the meantime.
                 let _ = result_sender.send(is_correct);
             }
-            PasswordJob::Hash(password, result_sender) => {
-                let _ = result_sender.send(hash(&password, self.bcrypt_cost));
+            PasswordJob::Hash {
+                password,
+                bcrypt_cost,
+                result_sender,
+            } => {
+                let _ = result_sender.send(hash(&password, bcrypt_cost));
+            }
+        }
+    }
+
+    fn is_correct(&self, password: &str, expected: Expected) -> bool {
+        match expected {
+            Expected::Hash(hashed) => matches_hash(password, &hashed),
+            Expected::Nothing { bcrypt_cost } => {
+                let mut dummies = self.dummy_hashes.lock();
+                let dummy = dummies
+                    .entry(bcrypt_cost)
+                    .or_insert_with(|| random_password_hash(bcrypt_cost));
+                std::hint::black_box(matches_hash(password, dummy));
+                false
             }
         }
     }
@@ -221,6 +245,12 @@ pub(crate) fn decode_bcrypt_hash(encoded: &str) -> Option<PasswordHash> {
     let hash = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
     hash.parse::<bcrypt::HashParts>().ok()?;
     Some(PasswordHash(hash))
+}
+
+/// The cost of a bcrypt hash; `None` for any other hash.
+pub(super) fn bcrypt_cost_of(hashed: &PasswordHash) -> Option<u32> {
+    let parts: bcrypt::HashParts = hashed.0.parse().ok()?;
+    Some(parts.get_cost())
 }
 
 /// Whether bcrypt distinguishes the password from all others. It repeats a short one after a zero
@@ -261,7 +291,7 @@ mod tests {
         let passwords = PasswordService::default();
         let new_hash = async |password: &str| {
             passwords
-                .hash(Source::default(), password.into())
+                .hash(Source::default(), password.into(), None)
                 .await
                 .unwrap()
         };
@@ -274,15 +304,15 @@ mod tests {
         );
         assert_ne!(new_hash("correct horse").await, hashed);
 
-        let verify = async |password: &str, hashed| {
-            let verified = passwords.verify(Source::default(), "alice", password.into(), hashed);
+        let verify = async |password: &str, expected| {
+            let verified = passwords.verify(Source::default(), "alice", password.into(), expected);
             verified.await.unwrap()
         };
-        assert!(verify("correct horse", Some(hashed.clone())).await);
-        assert!(!verify("correct horse ", Some(hashed.clone())).await);
-        assert!(!verify("", Some(hashed)).await);
-        assert!(!verify("correct horse", None).await);
-        assert!(!verify("", Some(PasswordHash("no hash".into()))).await);
+        assert!(verify("correct horse", Expected::Hash(hashed.clone())).await);
+        assert!(!verify("correct horse ", Expected::Hash(hashed.clone())).await);
+        assert!(!verify("", Expected::Hash(hashed)).await);
+        assert!(!verify("correct horse", Expected::Nothing { bcrypt_cost: None }).await);
+        assert!(!verify("", Expected::Hash(PasswordHash("no hash".into()))).await);
     }
 
     #[tokio::test]
@@ -295,7 +325,7 @@ mod tests {
                     Source::default(),
                     "ann",
                     password.into(),
-                    Some(hashed.clone()),
+                    Expected::Hash(hashed.clone()),
                 )
                 .await;
             assert_eq!(actual, Ok(expected), "{password:?}");
@@ -305,7 +335,7 @@ mod tests {
     #[tokio::test]
     async fn bcrypt_is_used_if_it_distinguishes_the_password() {
         let bcrypt_cost = 4;
-        let passwords = PasswordService::new(Some(bcrypt_cost));
+        let passwords = PasswordService::default();
         let long = "x".repeat(BCRYPT_PASSWORD_BYTES + 1);
         for (password, prefix) in [
             ("secret", "$2a$04$"),
@@ -313,15 +343,14 @@ mod tests {
             ("a\0a", "$argon2id$"),
         ] {
             let hashed = passwords
-                .hash(Source::default(), password.into())
+                .hash(Source::default(), password.into(), Some(bcrypt_cost))
                 .await
                 .unwrap();
             assert!(hashed.0.starts_with(prefix), "{}", hashed.0);
             assert!(matches_hash(password, &hashed));
-            assert!(!passwords.is_outdated(password, &hashed));
             assert_eq!(
-                PasswordService::default().is_outdated(password, &hashed),
-                password == "secret"
+                bcrypt_cost_of(&hashed),
+                (password == "secret").then_some(bcrypt_cost)
             );
         }
     }
@@ -331,7 +360,10 @@ mod tests {
     async fn a_thread_that_has_ended_is_replaced() {
         let passwords = PasswordService::default();
         for _ in 0..2 {
-            passwords.hash(Source::default(), "x".into()).await.unwrap();
+            passwords
+                .hash(Source::default(), "x".into(), None)
+                .await
+                .unwrap();
             while passwords.0.queue.lock().worker.is_some() {
                 tokio::task::yield_now().await;
             }

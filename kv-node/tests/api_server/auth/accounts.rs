@@ -210,16 +210,15 @@ async fn auth_changes_apply_to_the_next_request() {
     server.stop().await;
 }
 
-/// Users who were imported from etcd have its bcrypt hashes, which a login replaces with Argon2id.
+/// etcd can check only bcrypt hashes, and a cluster that came from there may have to return.
 #[tokio::test]
-async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
+async fn passwords_of_a_cluster_from_etcd_stay_valid_in_etcd() {
     let server = TestServer::start().await;
-    let (root, _) = enable_auth(&server).await;
 
     // The hash of "correct horse".
     let bcrypt_hash = "$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e";
     let add = Command::Auth(AuthCommand::UserAdd {
-        name: "ann".into(),
+        name: "root".into(),
         password: Some(PasswordHash(bcrypt_hash.into())),
         no_password: false,
     });
@@ -232,25 +231,23 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
         .result
         .unwrap();
 
-    let stored_hash = || {
+    let mut auth = server.auth();
+    let role = grant_role_request("root", "root");
+    auth.user_grant_role(role).await.unwrap();
+    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+
+    assert!(login(&server, "root", "wrong").await.is_err());
+    let root = login(&server, "root", "correct horse").await.unwrap();
+    let add = with_token(&root, add_user_request("ann", "new"));
+    auth.user_add(add).await.unwrap();
+    login(&server, "ann", "new").await.unwrap();
+
+    let stored_hash = |name: &str| {
         let store = server.node.store();
-        store.auth(|auth| auth.user("ann").unwrap().password.clone().unwrap().0)
+        store.auth(|auth| auth.user(name).unwrap().password.clone().unwrap().0)
     };
-
-    assert!(login(&server, "ann", "wrong").await.is_err());
-    let token = login(&server, "ann", "correct horse").await.unwrap();
-    while !stored_hash().starts_with("$argon2id$") {
-        assert!(tokio::time::Instant::now() < deadline, "{}", stored_hash());
-        tokio::task::yield_now().await;
-    }
-
-    login(&server, "ann", "correct horse").await.unwrap();
-    // Her first token is still valid: the error is that she has no role, not an invalid token.
-    assert_eq!(
-        grpc_error(server.kv().put(with_token(&token, put("a"))).await),
-        permission_denied()
-    );
-    server.kv().put(with_token(&root, put("a"))).await.unwrap();
+    assert_eq!(stored_hash("root"), bcrypt_hash);
+    assert!(stored_hash("ann").starts_with("$2a$04$"));
     server.stop().await;
 }
 
@@ -442,5 +439,55 @@ async fn failed_logins_delay_only_the_same_host() {
         _ = guesses => panic!("the guesses were not delayed"),
         () = valid_logins => {}
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn no_change_locks_out_the_last_administrator() {
+    let server = TestServer::start().await;
+    let mut auth = server.auth();
+    let assert_lockout = |(code, message): (Code, String)| {
+        assert_eq!(code, Code::FailedPrecondition);
+        assert!(message.contains("no administrator"), "{message}");
+    };
+    let add_admin = async |name, password| {
+        let mut auth = server.auth();
+        let user = add_user_request(name, password);
+        auth.user_add(user).await.unwrap();
+        let role = grant_role_request(name, "root");
+        auth.user_grant_role(role).await.unwrap();
+    };
+
+    add_admin("root", "").await;
+    assert_lockout(grpc_error(auth.auth_enable(AuthEnableRequest {}).await));
+    add_admin("admin", "secret").await;
+    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+
+    let admin = login(&server, "admin", "secret").await.unwrap();
+    let name = || "admin".to_owned();
+    let delete = || with_token(&admin, AuthUserDeleteRequest { name: name() });
+    let revoke = AuthUserRevokeRoleRequest {
+        name: name(),
+        role: "root".into(),
+    };
+    let set_password = |name, password: &str| {
+        let change = AuthUserChangePasswordRequest {
+            name,
+            password: password.into(),
+            ..Default::default()
+        };
+        with_token(&admin, change)
+    };
+    for error in [
+        grpc_error(auth.user_delete(delete()).await),
+        grpc_error(auth.user_revoke_role(with_token(&admin, revoke)).await),
+        grpc_error(auth.user_change_password(set_password(name(), "")).await),
+    ] {
+        assert_lockout(error);
+    }
+
+    let for_root = set_password("root".into(), "secret");
+    auth.user_change_password(for_root).await.unwrap();
+    auth.user_delete(delete()).await.unwrap();
     server.stop().await;
 }

@@ -2,7 +2,7 @@
 //!
 //! Alice may read the keys that begin with `a` or `r`.
 
-use futures::{SinkExt, StreamExt};
+use futures::{SinkExt, StreamExt, TryStreamExt};
 use kv_proto::v3electionpb::{LeaderRequest, election_client::ElectionClient};
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, time::timeout};
@@ -127,7 +127,7 @@ async fn revocation_cancels_only_affected_watches_in_every_protocol() {
 }
 
 #[tokio::test]
-async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
+async fn watches_survive_token_expiry_but_not_a_new_password_or_deletion() {
     let now_s = Arc::new(AtomicU64::new(1_000_000));
     let clock = now_s.clone();
     let env = Env {
@@ -142,21 +142,28 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
         .await
         .unwrap();
 
-    // Alice opens each kind of watch: gRPC, REST, and an observer of the election `a`, whose leader
-    // is the key `a/1`.
-    let mut grpc = watch(&server, &alice, &["a/1"]).await;
-    let request = server.http.get(server.url("/v1/kv/a/1?watch"));
-    let mut rest = request.bearer_auth(&alice).send().await.unwrap();
-    let request = with_token(&alice, LeaderRequest { name: "a".into() });
-    let mut elections = ElectionClient::new(server.channel());
-    let mut leaders = elections.observe(request).await.unwrap().into_inner();
-    next_message(&mut leaders).await.unwrap();
+    // Opens each kind of watch: gRPC, REST, and an observer of the election `a`, whose leader is
+    // the key `a/1`.
+    let open_watches = async |token: &str| {
+        let grpc = watch(&server, token, &["a/1"]).await;
+        let request = server.http.get(server.url("/v1/kv/a/1?watch"));
+        let rest = request.bearer_auth(token).send().await.unwrap();
+        let request = with_token(token, LeaderRequest { name: "a".into() });
+        let mut elections = ElectionClient::new(server.channel());
+        let mut leaders = elections.observe(request).await.unwrap().into_inner();
+        next_message(&mut leaders).await.unwrap();
+        (grpc, rest, leaders)
+    };
+    let (mut grpc, mut rest, mut leaders) = open_watches(&alice).await;
+    // "YS8x" is a/1.
+    let request = server.http.post(server.url("/v3/watch"));
+    let request = request.body(r#"{"create_request": {"key": "YS8x"}}"#);
+    let mut gateway = request.bearer_auth(&alice).send().await.unwrap();
+    assert!(body_contains(&mut gateway, "created").await);
 
     // Tokens expire after 300 s by default.
     now_s.fetch_add(1000, Ordering::Relaxed);
     let root = login(&server, "root", "root's").await.unwrap();
-    let password = json!({"name": "alice", "password": "new"});
-    post(&server, &root, "auth/user/changepw", password).await;
     server
         .kv()
         .put(with_token(&root, put("a/1")))
@@ -166,6 +173,18 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
     assert!(body_contains(&mut rest, "mod_revision").await);
     next_message(&mut leaders).await.unwrap();
 
+    let password = json!({"name": "alice", "password": "new"});
+    post(&server, &root, "auth/user/changepw", password).await;
+    let later_write = with_token(&root, put("a/1"));
+    server.kv().put(later_write).await.unwrap();
+    let login_required = (Code::Unavailable, LOGIN_REQUIRED.to_owned());
+    assert_eq!(grpc_error(next_message(&mut grpc).await), login_required);
+    assert_eq!(grpc_error(next_message(&mut leaders).await), login_required);
+    assert!(!body_contains(&mut rest, "mod_revision").await);
+    assert!(body_contains(&mut gateway, LOGIN_REQUIRED).await);
+
+    let alice = login(&server, "alice", "new").await.unwrap();
+    let (mut grpc, mut rest, mut leaders) = open_watches(&alice).await;
     post(&server, &root, "auth/user/delete", json!({"name": "alice"})).await;
     assert_eq!(next_message(&mut grpc).await.unwrap().cancel_reason, DENIED);
     assert!(!body_contains(&mut rest, "mod_revision").await);
@@ -215,6 +234,43 @@ async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
         response = next_message(&mut stream).await.unwrap();
     }
     assert_eq!(response.cancel_reason, DENIED);
+    server.stop().await;
+}
+
+/// Flow control holds back the streams, so they are still open when the password changes.
+#[tokio::test]
+async fn a_new_password_ends_a_backup_and_a_large_range() {
+    let server = TestServer::start().await;
+    let (root, _) = enable_auth(&server).await;
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        let large = PutRequest {
+            value: vec![0; 600_000].into(),
+            ..put(key)
+        };
+        server.kv().put(with_token(&root, large)).await.unwrap();
+    }
+
+    let endpoint = tonic::transport::Endpoint::from_shared(server.url("")).unwrap();
+    let channel = endpoint.initial_stream_window_size(1024_u32).connect_lazy();
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel.clone());
+    let request = with_token(&root, pb::SnapshotRequest {});
+    let backup = maintenance.snapshot(request).await.unwrap().into_inner();
+    let all_keys = RangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        ..Default::default()
+    };
+    let mut kv = pb::kv_client::KvClient::new(channel);
+    let range = kv.range_stream(with_token(&root, all_keys)).await;
+
+    let password = json!({"name": "root", "password": "new"});
+    post(&server, &root, "auth/user/changepw", password).await;
+
+    let old_token = etcd_error(Code::InvalidArgument, "revision of auth store is old");
+    let backup = backup.try_for_each(async |_| Ok(()));
+    assert_eq!(grpc_error(backup.await), old_token);
+    let range = range.unwrap().into_inner().try_for_each(async |_| Ok(()));
+    assert_eq!(grpc_error(range.await), old_token);
     server.stop().await;
 }
 
