@@ -32,10 +32,13 @@ pub fn similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 #[must_use]
 pub fn similar_variable<'a>(name: &str, candidates: &'a [String]) -> Option<&'a str> {
     let stems = || candidates.iter().map(|name| stem(name));
-    let best_match = similar(stem(name), stems()).or_else(|| {
-        let wanted = essential_words(stem(name));
-        stems().find(|stem| essential_words(stem) == wanted)
-    })?;
+    let wanted = essential_words(stem(name));
+    let synonyms = || stems().filter(|stem| essential_words(stem) == wanted);
+
+    // Synonyms come first: `CA_FILE` means `TRUSTED_CA_FILE`, although it resembles `CRL_FILE`.
+    let best_match = similar(stem(name), synonyms())
+        .or_else(|| synonyms().next())
+        .or_else(|| similar(stem(name), stems()))?;
     candidates
         .iter()
         .map(String::as_str)
@@ -90,6 +93,7 @@ mod tests {
             "QUORATE_NAME",
             "QUORATE_DATA_DIR",
             "QUORATE_CORS",
+            "QUORATE_CERT_FILE",
             "QUORATE_TRUSTED_CA_FILE",
             "ETCD_NAME",
         ]

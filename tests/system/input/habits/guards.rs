@@ -77,13 +77,13 @@ async fn a_deletion_of_all_keys_or_of_a_range_needs_a_flag() {
 #[tokio::test]
 async fn a_wide_grant_or_an_empty_password_needs_a_flag() {
     let shell = Shell::new(Target::start_nodes(1).await);
-    shell.output("./kv role add r");
+    shell.output("./kv role add r; ./kv user add eve:secret");
 
     for (command, flag) in [
         ("role grant-permission r read '' --prefix", "--yes"),
         ("role grant-permission r read alan turing", "--range"),
         ("user add ada --interactive=false", "--no-password"),
-        ("user passwd ada --interactive=false", "--yes"),
+        ("user passwd eve --interactive=false", "--yes"),
     ] {
         let line = format!("echo | ./kv {command}");
         shell.run(&line).assert_failure(2, flag);
