@@ -180,20 +180,16 @@ fn parse_absolute(
             .date()
     };
     let zone = parts.zone.and_then(lookup_zone);
-    let civil_now = zone
+    let today_in_zone = zone
         .as_ref()
         .or(local_zone)
         .unwrap_or(&TimeZone::UTC)
-        .to_datetime(now);
-    let today_in_zone = civil_now.date();
+        .to_datetime(now)
+        .date();
 
-    // As for GNU `date`, `yesterday` alone is this time of day, and a date alone is its midnight.
-    let is_relative = parts.day.is_relative();
-    let time_of_day = match parts.time {
-        Some(time) => time,
-        None if is_relative => civil_now.time(),
-        None => Time::midnight(),
-    };
+    // A day without a time means its start, however it is named. To GNU `date`, `today` is the
+    // present moment, with which `compact today` would discard the history of today.
+    let time_of_day = parts.time.unwrap_or(Time::midnight());
 
     // `parts.shift` is an adjustment that the text asks for, such as `-1 day` or `+5 mins`.
     let timestamp_on = |day: DaySpec| {
@@ -208,7 +204,7 @@ fn parse_absolute(
     let time = timestamp_on(parts.day)?;
 
     let is_offset_from_today =
-        is_relative && (parts.day != DaySpec::Today || parts.shift.changes_date());
+        parts.day.is_relative() && (parts.day != DaySpec::Today || parts.shift.changes_date());
     let zone_date_differs_from_local = today_in_zone != local_date(now);
     let is_in_future = time.as_second() > now.as_second() + CLOCK_SKEW_SECONDS_MAX;
     match parts.day {
@@ -479,11 +475,19 @@ mod tests {
 
         assert_eq!(
             parse_on_monday("today"),
-            expected_time("2026-03-02T09:15:00Z")
+            expected_time("2026-03-02T00:00:00Z")
         );
         assert_eq!(
             parse_on_monday("yesterday"),
-            expected_time("2026-03-01T09:15:00Z")
+            expected_time("2026-03-01T00:00:00Z")
+        );
+        assert_eq!(
+            parse_on_monday("tomorrow"),
+            expected_time("2026-03-03T00:00:00Z")
+        );
+        assert_eq!(
+            parse_in_zone(Some(BERLIN), "today"),
+            expected_time("2026-02-28T23:00:00Z")
         );
         assert_eq!(
             parse_on_monday("last friday 14:30"),
@@ -503,7 +507,7 @@ mod tests {
         );
         assert_eq!(
             parse_on_monday("yesterday -1 hour"),
-            expected_time("2026-03-01T08:15:00Z")
+            expected_time("2026-02-28T23:00:00Z")
         );
         assert_eq!(
             parse_on_monday("14:30 +1 day"),
@@ -511,7 +515,7 @@ mod tests {
         );
         assert_eq!(
             parse_on_monday("today - 1 month -2days +5 mins"),
-            expected_time("2026-01-31T09:20:00Z")
+            expected_time("2026-01-31T00:05:00Z")
         );
     }
 
