@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::keys::to_bytes;
 use crate::lock_queue::{self, QueueEntry};
-use crate::session::{Session, finish_releases, revoke_until_answered};
+use crate::session::{Session, revoke_until_answered};
 use crate::task::AbortOnDrop;
 use crate::{Client, Code, Error, LeaseLoss};
 
@@ -116,7 +116,7 @@ impl Mutex {
         &self,
         value: Bytes,
     ) -> Result<Option<MutexGuard>, Error> {
-        finish_releases(&self.client, &self.name).await?;
+        self.client.finish_releases(&self.name).await?;
 
         let session = self.start_session().await?;
         let entry =

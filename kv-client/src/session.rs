@@ -105,16 +105,23 @@ impl Drop for Session {
     }
 }
 
-/// Returns once no guard or attempt that this client has dropped is in the lock's queue any more.
-pub(crate) async fn finish_releases(client: &Client, lock_name: &[u8]) -> Result<(), Error> {
-    for id in client.pending_releases().leases_of(lock_name) {
-        match revoke(client, id).await {
-            // The caller has not asked for this write, and has certainly not acquired the lock.
-            Err(Error::OutcomeUnknown { message }) => return Err(Error::Timeout { message }),
-            result => result?,
-        };
+impl Client {
+    /// Waits until no guard or attempt that this client has dropped is in the queue of the lock or
+    /// election `name` any more. Call it before an exit, which would end their release in the
+    /// background, and leave them in the queue until their TTL has passed.
+    ///
+    /// # Errors
+    /// Those of [`Client::lease_revoke`], but [`Error::Timeout`] for an unknown outcome.
+    pub async fn finish_releases(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
+        for id in self.pending_releases().leases_of(name.as_ref()) {
+            match revoke(self, id).await {
+                // The caller has not asked for this write, and has certainly not acquired the lock.
+                Err(Error::OutcomeUnknown { message }) => return Err(Error::Timeout { message }),
+                result => result?,
+            };
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 pub(crate) async fn revoke_until_answered(client: &Client, id: i64) {

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_harness::{
-    DEADLINE, Execute, Load, Process, System, client_command, eventually, http_client, quorate,
-    quorate_path, reserve_ports,
+    DEADLINE, Execute, Launcher, Load, Process, System, client_command, eventually, http_client,
+    quorate, quorate_path, reserve_ports,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -84,6 +84,52 @@ async fn commands_end_when_their_output_is_closed() {
             drop(input);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_survives_a_revert_and_ends_when_its_key_is_deleted() {
+    let cluster = Launcher::new(ONE_NODE).start().await;
+    let kv = cluster.endpoints();
+    let run = async |line: &str| client_command(&kv, line).run_async().await;
+
+    for args in [
+        &["lock", "app/job"][..],
+        &[
+            "lock",
+            "app/job",
+            "sh",
+            "-c",
+            "echo running; exec sleep 600",
+        ],
+        &["elect", "app/job", "ada"],
+    ] {
+        let mut command = piped_command(&[&["--endpoints", &kv], args].concat());
+        let mut holder = command.spawn().unwrap();
+        let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
+        let first_line = tokio::time::timeout(DEADLINE, lines.next_line()).await;
+        assert!(first_line.unwrap().unwrap().is_some(), "{args:?}");
+
+        let revert = run("revert app/ --prefix --to 1 --yes").await;
+        let expected = "nothing to change; 1 key with a lease kept\n";
+        assert_eq!(revert.assert_success(), expected);
+        assert_eq!(run("del app/ --prefix").await.assert_success(), "1\n");
+
+        let status = tokio::time::timeout(DEADLINE, holder.wait()).await;
+        assert_eq!(status.unwrap().unwrap().code(), Some(1), "{args:?}");
+        // The output ends only when the command under the lock has ended too.
+        let rest = async { while lines.next_line().await.unwrap().is_some() {} };
+        tokio::time::timeout(DEADLINE, rest).await.unwrap();
+    }
+    assert_eq!(run("lease list").await.assert_success(), "found 0 leases\n");
+
+    let too_early = run("revert app/ --prefix --to yesterday --yes").await;
+    too_early.assert_failure(1, "before the first write");
+    let without_prefix = run("revert app/ --to 2 --yes").await;
+    assert!(
+        without_prefix.text().contains("--prefix"),
+        "{without_prefix:?}"
+    );
+    assert_eq!(without_prefix.status.code(), Some(1));
 }
 
 #[tokio::test]

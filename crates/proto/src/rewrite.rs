@@ -143,6 +143,9 @@ pub struct Report {
     /// Number of keys that an undo skips, because they changed again after the revision to undo.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub kept: usize,
+    /// Number of keys that are not deleted, because they have a lease.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub kept_leased: usize,
     /// Number of keys that an undo overwrites although they changed again after the revision to
     /// undo.
     #[serde(default, skip_serializing_if = "is_zero")]

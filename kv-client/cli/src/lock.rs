@@ -16,14 +16,14 @@ use super::output::kv_table;
 use super::program::Program;
 use super::values::{bytes_parser, parse_positive};
 use super::{fields, json, output};
-use kv_client::{Error, Lease};
+use kv_client::{Error, LeaseLoss};
 
 pub(super) const LOCK_HELP: &str = "\
 Without COMMAND, prints the key that represents the lock, and unlocks when interrupted or when its output is closed.
 
 With COMMAND, runs it while holding the lock, and exits with its exit code. The command receives the key in \
 ETCD_LOCK_KEY, and a fencing token in ETCD_LOCK_REV: a number that increases with each new holder. Pass it on to \
-the protected resource, so that it can reject a holder that was paused for too long. If the lock is lost, the command is \
+the protected resource, so that it can reject a holder that was paused for too long. If the lock is lost, because its lease ends or its key is deleted, the command is \
 killed; without a terminal, so are all processes that it started. SIGTERM is passed on to the command, which keeps the lock until \
 it has ended.";
 
@@ -61,11 +61,11 @@ pub struct ElectArgs {
 impl Session {
     pub(super) async fn lock(&self, args: &LockArgs) -> CommandResult {
         let mut interrupts = Interrupts::listen()?;
-        let lease = self.client.lease(args.ttl).await?;
+        let mutex = self.client.mutex(&args.name).with_ttl(args.ttl);
         let lock = tokio::select! {
-            lock = self.client.lock(&lease, &args.name) => lock?,
-            () = interrupts.next() => return revoke_on_interrupt(lease).await,
-            () = stdout_closed(), if args.command.is_empty() => return revoke_on_closed_output(lease).await,
+            lock = mutex.lock() => lock?,
+            () = interrupts.next() => return self.leave_queue(&args.name, Err(interrupted())).await,
+            () = stdout_closed(), if args.command.is_empty() => return self.leave_queue(&args.name, Ok(Exit::Ok)).await,
         };
 
         let result = match Program::from_words(&args.command) {
@@ -79,31 +79,20 @@ impl Session {
                 let use_process_group = File::open("/dev/tty").is_err();
                 tokio::select! {
                     code = program.run_forwarding_signals(variables, &mut interrupts, use_process_group) => code.map(Exit::Program),
-                    loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
+                    loss = lock.lost() => Err(lost(loss)),
                 }
             }
             None => {
                 let with_value = false;
                 match self.show_owner_key(lock.key(), with_value).await {
-                    Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
+                    Ok(_) => hold_until_interrupted(lock.lost(), &mut interrupts).await,
                     failed => failed,
                 }
             }
         };
 
-        // Revoking the lease releases the lock. If that fails, the lock ends when the lease
-        // expires.
-        let unlock_result = lease.revoke().await;
-        let exit = result?;
-        match (unlock_result, exit) {
-            // The command has run, and only its own exit code says whether it was successful.
-            (Err(error), Exit::Program(_)) => errln!(
-                "others may have to wait until the lease ends: {}",
-                kv_process::internals::EscapeControls(error)
-            ),
-            (unlock_result, _) => unlock_result?,
-        }
-        Ok(exit)
+        let release = lock.unlock().await;
+        self.result_after_release(&args.name, result, release).await
     }
 
     pub(super) async fn elect(&self, args: &ElectArgs) -> CommandResult {
@@ -113,25 +102,54 @@ impl Session {
         };
 
         let mut interrupts = Interrupts::listen()?;
-        let lease = self.client.lease(args.ttl).await?;
-        let leadership = tokio::select! {
-            leadership = self.client.campaign(&lease, &args.name, proposal.clone()) => leadership?,
-            () = interrupts.next() => return revoke_on_interrupt(lease).await,
-            () = stdout_closed() => return revoke_on_closed_output(lease).await,
+        let election = self.client.election(&args.name).with_ttl(args.ttl);
+        let leader = tokio::select! {
+            leader = election.campaign(proposal) => leader?,
+            () = interrupts.next() => return self.leave_queue(&args.name, Err(interrupted())).await,
+            () = stdout_closed() => return self.leave_queue(&args.name, Ok(Exit::Ok)).await,
         };
 
         let with_value = true;
-        let result = match self.show_owner_key(leadership.key(), with_value).await {
-            Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
-            // An early return would skip the revocation, and block other candidates until the lease
-            // expires.
+        let result = match self.show_owner_key(leader.key(), with_value).await {
+            Ok(_) => hold_until_interrupted(leader.lost(), &mut interrupts).await,
+            // An early return would skip the resignation, and block other candidates until the
+            // lease expires.
             failed => failed,
         };
 
-        let resign_result = lease.revoke().await;
-        let exit = result?;
-        resign_result?;
-        Ok(exit)
+        let release = leader.resign().await;
+        self.result_after_release(&args.name, result, release).await
+    }
+
+    /// Returns `result` once the attempt that has just been dropped has left the queue.
+    async fn leave_queue(&self, name: &[u8], result: CommandResult) -> CommandResult {
+        self.client.finish_releases(name).await?;
+        result
+    }
+
+    /// Combines the result of the work under a lock with that of the lock's release.
+    async fn result_after_release(
+        &self,
+        name: &[u8],
+        result: CommandResult,
+        release: Result<(), Error>,
+    ) -> CommandResult {
+        if matches!(release, Err(Error::LeaseLost(_))) {
+            // The lease may be alive. If this fails too, it expires.
+            let _ = self.client.finish_releases(name).await;
+        }
+
+        match (release, result?) {
+            (Ok(()), exit) => Ok(exit),
+            (Err(Error::LeaseLost(loss)), _) => Err(lost(loss)),
+            // The command has run, and only its own exit code says whether it was successful.
+            (Err(error), exit @ Exit::Program(_)) => {
+                let error = kv_process::internals::EscapeControls(error);
+                errln!("others may have to wait until the lease ends: {error}");
+                Ok(exit)
+            }
+            (Err(error), _) => Err(error.into()),
+        }
     }
 
     async fn observe_election(&self, name: &[u8]) -> CommandResult {
@@ -180,27 +198,31 @@ impl Session {
     }
 }
 
-/// Waits for an interrupt, for standard output to be closed, or for the lease to be lost.
-async fn hold_until_interrupted(lease: &Lease, interrupts: &mut Interrupts) -> CommandResult {
+/// Waits for an interrupt, for standard output to be closed, or for `loss`.
+async fn hold_until_interrupted(
+    loss: impl Future<Output = LeaseLoss>,
+    interrupts: &mut Interrupts,
+) -> CommandResult {
     tokio::select! {
         () = interrupts.next() => Ok(Exit::Ok),
         () = stdout_closed() => Ok(Exit::Ok),
-        loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
+        loss = loss => Err(lost(loss)),
     }
 }
 
-/// Leaves the queue of a lock or election because standard output was closed, which is no error.
-async fn revoke_on_closed_output(lease: Lease) -> CommandResult {
-    lease.revoke().await?;
-    Ok(Exit::Ok)
+/// The failure of a holder that has lost its lock or leadership.
+fn lost(loss: LeaseLoss) -> Failure {
+    let mut failure = Failure::from(Error::LeaseLost(loss));
+    if loss == LeaseLoss::Ended {
+        failure.message += ", or the holder's key was deleted";
+    }
+    failure
 }
 
-/// Leaves the queue of a lock or election because of a signal, and fails.
-async fn revoke_on_interrupt(lease: Lease) -> CommandResult {
-    lease.revoke().await?;
-    Err(Failure::new(
+fn interrupted() -> Failure {
+    Failure::new(
         Exit::Other,
         "interrupted while waiting",
         "this client is no longer in the queue; run the command again to rejoin it",
-    ))
+    )
 }

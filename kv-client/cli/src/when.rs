@@ -124,6 +124,23 @@ impl Session {
         }
     }
 
+    /// Like [`Session::revision_at`], but refuses a time before the first write, because a revert
+    /// to it would delete all selected keys.
+    pub(crate) async fn revision_to_revert_to(&self, when: When) -> Result<i64, Failure> {
+        if matches!(when, When::Revision(_)) {
+            return self.revision_at(when).await;
+        }
+
+        match self.client.revision_at(when).await?.revision {
+            kv_core::State::FIRST_REVISION => Err(Failure::new(
+                Exit::Other,
+                "that time is before the first write, when the store was empty",
+                "nothing was changed; check the time, or pass --to 1 to delete the keys",
+            )),
+            revision => Ok(revision),
+        }
+    }
+
     /// Refuses the output of `date +%s` in place of a revision, because a watch would wait for it
     /// forever.
     pub(crate) async fn reject_timestamp_as_revision(&self, revision: i64) -> Result<(), Failure> {

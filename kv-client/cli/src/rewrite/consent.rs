@@ -6,6 +6,7 @@
 use std::io::IsTerminal;
 
 use kv_client::{Error, Rewrite};
+use kv_core::internals::KeySelector;
 use kv_process::{errln, words::count};
 use kv_proto::internals::{ErrorCode, messages::TOO_MANY_CHANGES};
 use kv_proto::rewrite::Report;
@@ -236,19 +237,20 @@ fn check_job_result(
         );
     }
 
-    // A pattern that matches nothing is an error. A key or prefix only gets a note. The imports
-    // that match below come from `revert --from`.
+    // A pattern that matches nothing is an error. A key or prefix only gets a note, because an
+    // earlier run may have deleted its keys. The imports that match below come from
+    // `revert --from`.
     if report.found_no_keys {
         match job {
             RewriteJob::Revert { keys, .. }
             | RewriteJob::Import {
                 prune_selector: Some(keys),
                 ..
-            } if keys.is_glob => {
+            } if looks_like_pattern(keys) => {
                 return Err(Failure::new(
                     Exit::Other,
                     "no key matches, then or now",
-                    "check the pattern: only * is special, and --prefix allows any suffix",
+                    "check the key: --prefix allows any suffix, and with --glob, * stands for any bytes",
                 ));
             }
             RewriteJob::Revert { .. }
@@ -286,6 +288,11 @@ fn check_job_result(
     }
 
     Ok(Exit::Ok)
+}
+
+/// Whether the keys are a pattern, or a text for which `--glob` or `--prefix` was evidently meant.
+fn looks_like_pattern(keys: &KeySelector) -> bool {
+    keys.is_glob || keys.text.contains(&b'*') || (!keys.is_prefix && keys.text.ends_with(b"/"))
 }
 
 /// Shows a preview, and fails unless the user agrees. Standard output is reserved for the result.

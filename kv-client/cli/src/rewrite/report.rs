@@ -71,6 +71,7 @@ impl JobReport {
         combined.deleted += part.deleted;
         combined.left_out += part.left_out;
         combined.kept += part.kept;
+        combined.kept_leased += part.kept_leased;
         combined.overwritten += part.overwritten;
         combined.bytes += part.bytes;
         // Set if the undone revision is one part of a rewrite whose other parts are not undone.
@@ -202,6 +203,7 @@ pub(super) fn format_summary(
             format!("{verb_prefix}overwritten"),
         ),
         (report.kept, "later change", "kept".to_owned()),
+        (report.kept_leased, "key", "with a lease kept".to_owned()),
         (report.left_out, "key", "left out".to_owned()),
     ];
     let remarks = remarks.iter().filter(|(key_count, ..)| *key_count > 0);

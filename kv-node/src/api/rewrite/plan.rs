@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kv_core::{
     Caller, Command, Error, KeyValue, Put, Revision,
-    internals::{KeyWrites, ValueLocation, is_implicit_lease},
+    internals::{KeyWrites, ValueLocation, is_implicit_lease, lease_of_key},
 };
 use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
@@ -76,14 +76,14 @@ pub(super) fn plan(
 }
 
 /// The range in which a new key must fail the transaction, because the rewrite would have to delete
-/// it too. A glob pattern has none, because its range also contains unrelated keys.
+/// it too. A glob pattern other than `*` has none, because its range also contains unrelated keys.
 fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
     match rewrite {
         Rewrite::Revert { keys, .. }
         | Rewrite::Import {
             prune_scope: Some(keys),
             ..
-        } => keys.is_range().then(|| keys.range()),
+        } => (keys.is_range() || keys.text == "*").then(|| keys.range()),
         Rewrite::Undo { .. } | Rewrite::Import { .. } => None,
     }
 }
@@ -103,10 +103,10 @@ enum TargetState {
         /// The lease, if it has to be granted again.
         grant: Option<RestoredLease>,
     },
-    /// The lease of the target value has ended, but the key has been written with a TTL again. It
+    /// The lease of the target value has ended, but the key has been written with another lease. It
     /// stays as it is, because it belongs to a running application, and expires without that.
-    ExpiredButRefreshed,
-    /// An import leaves the key as it is, because it has a lease. Pruning skips such keys.
+    ExpiredButLeased,
+    /// The key would be deleted, but stays as it is, because it has a lease.
     SkippedLeased,
 }
 
@@ -195,6 +195,9 @@ impl Planner<'_> {
     ) -> Result<TargetState, RewriteError> {
         let current_lease = current.map_or(0, |kv| kv.lease);
         let (value, lease) = match (candidate.source, earlier) {
+            (ValueSource::Earlier(None), _) if self.is_kept_for_its_lease(candidate) => {
+                return Ok(TargetState::SkippedLeased);
+            }
             (ValueSource::Earlier(None), _) => return Ok(TargetState::Absent),
             // The earlier value was not read, because it is still the current one.
             (ValueSource::Earlier(Some(_)), None) => return Ok(TargetState::Unchanged),
@@ -226,9 +229,30 @@ impl Planner<'_> {
             // An imported key whose lease has ended counts as missing from the file. So, as in
             // pruning, the existing key stays if it has a lease.
             (None, ValueSource::Imported(_)) if current_lease != 0 => TargetState::SkippedLeased,
-            (None, _) if is_refreshed => TargetState::ExpiredButRefreshed,
+            (None, _) if is_refreshed || self.is_kept_for_its_lease(candidate) => {
+                TargetState::ExpiredButLeased
+            }
             (None, _) => TargetState::Expired,
         })
+    }
+
+    /// Whether a key must not be deleted, because a running application holds it. Deleting the key
+    /// of a lock would give the lock a second holder.
+    fn is_kept_for_its_lease(&self, candidate: &Candidate<'_>) -> bool {
+        // An undo reverses the writes of the revision that the user has named, with or without a
+        // lease. Only a forced one touches a key that was written later.
+        if let &Rewrite::Undo {
+            revision,
+            on_conflict,
+        } = self.rewrite
+            && (on_conflict != ConflictPolicy::Overwrite
+                || candidate.last_write_revision <= revision)
+        {
+            return false;
+        }
+
+        let key = &candidate.key;
+        candidate.current.is_some() && self.store.with_state(|state| lease_of_key(state, key)) != 0
     }
 
     /// The put that gave the key the lease of its target value, if that is an implicit lease and
@@ -264,9 +288,9 @@ impl Planner<'_> {
         target: TargetState,
     ) -> Result<(), RewriteError> {
         let is_at_target = match &target {
-            TargetState::Unchanged
-            | TargetState::SkippedLeased
-            | TargetState::ExpiredButRefreshed => true,
+            TargetState::Unchanged | TargetState::SkippedLeased | TargetState::ExpiredButLeased => {
+                true
+            }
             TargetState::Absent | TargetState::Expired => candidate.current.is_none(),
             TargetState::Value { value, lease, .. } => current
                 .as_ref()
@@ -284,14 +308,15 @@ impl Planner<'_> {
         };
 
         if is_at_target {
-            if matches!(
-                target,
-                TargetState::Expired | TargetState::ExpiredButRefreshed
-            ) {
-                self.reporter.add(KeyChange {
-                    conflict_revision: None,
-                    ..key_change(Action::SkipExpired, None)
-                });
+            match target {
+                TargetState::Expired | TargetState::ExpiredButLeased => {
+                    self.reporter.add(KeyChange {
+                        conflict_revision: None,
+                        ..key_change(Action::SkipExpired, None)
+                    });
+                }
+                TargetState::SkippedLeased => self.reporter.count_kept_leased_key(),
+                _ => {}
             }
             let guard = self.guard_for_unchanged_key(candidate, current, &target);
             return self.builder.add_guard(candidate, guard);
@@ -447,7 +472,7 @@ impl Planner<'_> {
             );
         match (target, current) {
             _ if accepts_concurrent_writes => KeyGuard::None,
-            (TargetState::SkippedLeased, _) => KeyGuard::Leased,
+            (TargetState::SkippedLeased | TargetState::ExpiredButLeased, _) => KeyGuard::Leased,
             // Each refresh of a key with a TTL changes its revision and its lease. With many such
             // keys, no attempt would succeed.
             _ if self.lease_history.current(&candidate.key).is_some() => KeyGuard::Leased,

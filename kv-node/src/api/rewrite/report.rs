@@ -89,6 +89,11 @@ impl ReportBuilder {
         }
     }
 
+    /// Such keys are not listed, because locks and sessions would displace the actual changes.
+    pub(super) fn count_kept_leased_key(&mut self) {
+        self.report.kept_leased += 1;
+    }
+
     /// Prefers a new key, so that a preview does not hide the values that would be lost.
     fn unlist_one_key(&mut self) {
         let listed = &mut self.non_conflicting;

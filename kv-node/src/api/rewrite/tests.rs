@@ -211,9 +211,10 @@ proptest! {
         let to = 1 + to.index(now as usize) as i64;
         let before = keys_at(&store, now);
 
-        // Keys under `a` return to their state at `to`, unless their lease has ended since.
+        // Keys under `a` return to their state at `to`, unless their lease has ended since. None
+        // is deleted while it has a lease.
         let mut expected = keys_at(&store, now);
-        expected.retain(|key, _| !key.starts_with(b"a"));
+        expected.retain(|key, (_, lease)| !key.starts_with(b"a") || *lease != NO_LEASE);
         for (key, (value, lease)) in keys_at(&store, to).into_iter().filter(|(key, _)| key.starts_with(b"a")) {
             if lease == NO_LEASE || store.with_state(|state| state.lease(lease).is_some()) {
                 expected.insert(key, (value, lease));
@@ -336,6 +337,31 @@ fn import_succeeds_on_a_retry_if_the_last_leased_key_has_expired() {
     ));
     let keys: Vec<_> = keys_at(&store, CURRENT).into_keys().collect();
     assert_eq!(keys, ["a1", "a2"]);
+}
+
+#[test]
+fn a_lock_is_deleted_only_by_the_undo_of_its_own_revision() {
+    const SUCCESSOR: i64 = 2;
+    // Revision 2 writes the lock, 3 deletes it with its lease, and 4 writes it for its successor.
+    let store = store_after([
+        grant(LEASE_ID),
+        put("a/lock", "first", LEASE_ID),
+        revoke(LEASE_ID),
+        grant(SUCCESSOR),
+        put("a/lock", "second", SUCCESSOR),
+    ]);
+
+    let forced_undo = |revision| undo(revision, ConflictPolicy::Overwrite);
+    for rewrite in [revert(1), revert(2), forced_undo(2), forced_undo(3)] {
+        let plan = plan_rewrite(&store, &rewrite, &Default::default(), NOT_A_RETRY).unwrap();
+        let reported = plan.report.kept_leased + plan.report.left_out;
+        assert_eq!(reported, 1, "{rewrite:?}");
+        assert_eq!(into_txn(plan).success, [], "{rewrite:?}");
+    }
+
+    let txn = plan_txn(&store, &undo(4, ConflictPolicy::Reject)).unwrap();
+    assert!(apply_txn(&store, txn));
+    assert!(keys_at(&store, CURRENT).is_empty());
 }
 
 #[test]
