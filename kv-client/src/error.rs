@@ -46,7 +46,8 @@ pub enum Error {
         /// How long the client tried, and the last failures.
         message: String,
     },
-    /// A write was sent but got no response. It may or may not have been executed.
+    /// A write was sent but got no response. It may have been executed, or may still be, even
+    /// after a later write. Only a condition on this write keeps it from overwriting that one.
     #[error("{message}")]
     OutcomeUnknown {
         /// How the response was lost.

@@ -267,7 +267,7 @@ async function attempt(change) {
     return true;
   } catch (error) {
     const text = reason(error);
-    const hint = "The change may still have been applied. Check before you try again.";
+    const hint = "The change may have been applied, or may still be, even if the page does not show it yet. An edit or deletion of a single key is safe to repeat. Any other change can arrive late, and undo a later one.";
     await ask(isUnknown(error) ? "The outcome is unknown" : "The change failed", isUnknown(error) ? [text, hint] : text, [], "Close");
     return false;
   }

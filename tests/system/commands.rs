@@ -2,6 +2,7 @@
 
 mod completion;
 mod help;
+mod late_write;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;

@@ -149,7 +149,7 @@
   }
 
   /** @param {string} name */
-  const unconfirmedText = (name) => `“${name}” was not confirmed. Look it up, or send it again.`;
+  const unconfirmedText = (name) => `“${name}” was not confirmed. Send it again: it is never registered twice.`;
 
   /**
    * @param {Submission} submission

@@ -48,7 +48,7 @@
 //! | 500 | `corrupt_entry` | another program wrote to the app's keys |
 //! | 503 | `no_quorum`, `store_refused`, `busy` | nothing was stored |
 //! | 504 | `timeout` | a read took too long; nothing has changed |
-//! | 504 | `outcome_unknown` | the store failed during the write, and did not recover in time: look the name up |
+//! | 504 | `outcome_unknown` | the store failed during the write, and did not recover in time: send the name again |
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

@@ -202,7 +202,7 @@ fn store_error_message(error: &StoreError) -> String {
             "the store did not answer in time; nothing was changed; try again".to_owned()
         }
         StoreError::OutcomeUnknown(_) => {
-            "the store did not answer in time; the name may have been stored; look it up".to_owned()
+            "the store did not answer in time; the name may have been stored, or may still be; send it again, which never registers it twice".to_owned()
         }
         StoreError::Corrupt(_) => {
             "the store contains an entry that this app did not write".to_owned()

@@ -97,7 +97,7 @@ impl From<Error> for Problem {
         match error {
             Error::OutcomeUnknown { .. } => Problem::new(
                 StatusCode::GATEWAY_TIMEOUT,
-                "the store did not answer in time: check whether the request took effect before you repeat it",
+                "the store did not answer in time: the request may have taken effect, or may still do so",
             ),
             Error::NoQuorum { .. } | Error::Timeout { .. } => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -159,7 +159,7 @@ fn outcome_unknown(call: &CallOptions<'_>, error: &dyn std::fmt::Display) -> Pro
     tracing::warn!(purpose = call.purpose, %error, "no answer");
     let advice = match call.idempotency_key {
         Some(_) => "You can safely try again: you will not be charged twice.",
-        None => "It may have worked: check before you try again.",
+        None => "It may have worked, or may still take effect.",
     };
     let message = format!("{} did not answer in time. {advice}", call.purpose);
     Problem::new(StatusCode::GATEWAY_TIMEOUT, message)

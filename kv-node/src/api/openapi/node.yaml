@@ -26,8 +26,9 @@ info:
     ### Errors and their outcome
 
     Below `/v1`, an error is `{"error": NAME, "message": TEXT, "outcome": OUTCOME}`. If the outcome is `not executed`, nothing has
-    changed, and the request can be sent again. If it is `unknown`, the write may have happened or may still happen: read the key
-    before you repeat it, or repeat it with `If-Match`.
+    changed, and the request can be sent again. If it is `unknown`, the write may have happened or may still happen, even after
+    a later write, so a read cannot show that it has failed. A write is safe to repeat if its first attempt already had the same
+    `If-Match` or `If-None-Match`.
 
     Below `/v3`, an error is etcd's `{"error": TEXT, "code": GRPC_CODE, "message": TEXT}`, which states no outcome. After a status of
     500 or more, treat the outcome of a write as unknown: a timeout has the same status 503 as a missing leader.
@@ -397,6 +398,7 @@ paths:
       summary: Restore keys to an earlier revision or time
       description: >-
         Writes one new revision. Keys that did not exist then are deleted, and so are keys whose former lease has ended.
+        A key that has a lease now is never deleted.
         A value written with a TTL can be restored for the length of that TTL after it was overwritten or deleted.
       x-access: keys
       parameters:
@@ -407,7 +409,7 @@ paths:
           example: greeting
         - name: prefix
           in: query
-          description: All keys that begin with these bytes.
+          description: All keys that begin with these bytes. An empty prefix needs `dry_run`, `previewed` or `part_of`.
           schema: {type: string}
         - {$ref: "#/components/parameters/glob"}
         - name: to
@@ -449,7 +451,7 @@ paths:
       parameters:
         - name: prune
           in: query
-          description: Also delete the other keys that begin with the `prefix` of the body, unless they have a lease.
+          description: Also delete the other keys that begin with the `prefix` of the body, unless they have a lease. An empty prefix needs `dry_run`, `previewed` or `part_of`.
           allowEmptyValue: true
           schema: {type: boolean}
         - name: exact
@@ -516,7 +518,7 @@ paths:
     put:
       operationId: setQuota
       tags: [Keys]
-      summary: Add a prefix quota, or replace both of its limits
+      summary: Add a prefix quota, or change its limits
       description: >-
         A write that would exceed a limit fails with `prefix_quota_exceeded`. Deletions always work, and lowering a limit deletes nothing.
       x-access: root
@@ -529,7 +531,7 @@ paths:
           example: jobs/
       requestBody:
         required: true
-        description: At least one limit, in at most 1 KiB. A limit that is omitted or null is removed.
+        description: At least one limit, in at most 1 KiB. A limit that is omitted stays as it is, and one that is null is removed.
         content:
           application/json:
             schema: {$ref: "#/components/schemas/QuotaLimits"}
@@ -1363,6 +1365,7 @@ components:
         updated: {type: integer, format: int64, description: "The number of keys that get another value or lease."}
         deleted: {type: integer, format: int64, description: "The number of keys that are deleted."}
         left_out: {type: integer, format: int64, description: "The number of keys whose lease has ended."}
+        kept_leased: {type: integer, format: int64, description: "The number of keys that are not deleted, because they have a lease."}
         kept: {type: integer, format: int64, description: "The number of keys that keep a later change."}
         overwritten: {type: integer, format: int64, description: "The number of keys whose later change is overwritten."}
         bytes: {type: integer, format: int64, description: "The size of the keys and values that are written."}
