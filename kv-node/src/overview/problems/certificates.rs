@@ -166,7 +166,7 @@ fn check_reload_failure(
         format!(
             "{name} cannot use its changed certificate files, and keeps the old ones: {reason}"
         ),
-        "Correct the files before it restarts: it would not start with them.",
+        "Correct the files before it restarts: it would fail to start, or use an outdated revocation list.",
     );
     Some(finding.with_culprits([id]))
 }
