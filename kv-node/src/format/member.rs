@@ -46,6 +46,8 @@ impl WireForm<Member> for MemberV1 {
             // Whether the member's log conflicts with the cluster's history.
             is_forked,
             protocol,
+            cluster_token,
+            uses_discovery,
             later: unknown_fields,
         } = member;
 
@@ -58,7 +60,9 @@ impl WireForm<Member> for MemberV1 {
             && advertised_peer_urls.is_empty()
             && former_peer_urls.is_empty()
             && !is_forked
-            && protocol.is_none();
+            && protocol.is_none()
+            && cluster_token.is_none()
+            && !uses_discovery;
         is_representable.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,

@@ -5,7 +5,12 @@
 use kv_node::{Change, ChangeError, Changed, Refusal};
 use kv_proto::etcdserverpb::{MoveLeaderRequest, maintenance_client::MaintenanceClient};
 
-use super::*;
+use kv_node::internals::{self, Settings};
+
+use super::{
+    auth::{Client, enable_auth},
+    *,
+};
 
 /// Lists these machines as the members of an existing cluster, as `--initial-cluster` does with
 /// `--initial-cluster-state=existing`.
@@ -133,4 +138,66 @@ async fn learners_stay_learners_until_they_are_promoted() {
         .unwrap();
     wait_until("the leader moved", || nodes[follower].is_leader()).await;
     stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_another_token_stays_out_and_can_start_its_own_cluster() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = create_machines(root.path(), 2);
+    let member = start_static_cluster(&machines[..1]).await.remove(0);
+    member.put("a", "1").await;
+
+    let mut settings: Settings = machines[1]
+        .config("n1", existing_cluster_bootstrap(&machines))
+        .into();
+    settings.cluster_token = Some("other".to_owned());
+    let error = run_until_error(settings).await;
+    assert!(
+        error.contains("--initial-cluster-token differs") && error.contains("member add n1"),
+        "{error}"
+    );
+    assert_eq!(member.node.members().len(), 1);
+
+    let outsider = start_static_cluster(&machines[1..]).await.remove(0);
+    outsider.put("b", "2").await;
+    assert!(outsider.get("a").await.is_none());
+    stop_all(vec![member, outsider]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fixed_cluster_with_authentication_admits_only_nodes_that_were_added() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = create_machines(root.path(), 2);
+    let member = start_static_cluster(&machines[..1]).await.remove(0);
+    member.put("a", "1").await;
+    enable_auth(&Client::new(&machines[0])).await;
+
+    let config = || machines[1].config("n1", existing_cluster_bootstrap(&machines));
+    let error = run_until_error(config()).await;
+    assert!(error.contains("the cluster has authentication"), "{error}");
+
+    // A node of an earlier release asks to join without checking first whether it may.
+    let client = internals::ControlClient::new(std::sync::Arc::new(internals::dial), None);
+    let leader_url = format!("http://{}", machines[0].peer_address);
+    let mut request = internals::MemberRequest {
+        speaks: internals::ProtocolRange::CURRENT,
+        cluster_id: member.node.identity().cluster_id,
+        node_id: 77,
+        member: Default::default(),
+        join: true,
+        receives_heartbeats: false,
+    };
+    request.member.name = "earlier".to_owned();
+    let response = client.announce_member(&leader_url, &request).await.unwrap();
+    assert!(
+        matches!(response, internals::MemberResponse::Refused(_)),
+        "{response:?}"
+    );
+    assert_eq!(member.node.members().len(), 1);
+
+    let is_learner = true;
+    let added = member.add_member(&machines[1], is_learner).await.unwrap();
+    let learner = start(config()).await;
+    assert_eq!(learner.id(), added.id);
+    stop_all(vec![member, learner]).await;
 }

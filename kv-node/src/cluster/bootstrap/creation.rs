@@ -19,7 +19,10 @@ use super::{
     unstarted,
 };
 use crate::{
-    cluster::control::{ControlClient, HelloResponse, LocalNode},
+    cluster::control::{
+        ControlClient, ControlError, HelloResponse, LocalNode, MemberRequest, MemberResponse,
+        ProtocolRange,
+    },
     data_dir::{bootstrap_file::BootstrapFile, identity::Predecessor},
     format::types::{Ballot, Member},
     runtime::blocking::block_in_place,
@@ -323,8 +326,9 @@ pub(crate) async fn create_or_join(
     loop {
         let local_status = local.lock().bootstrap_status();
         let ResolvedNames { urls, unresolved } = discover::resolve(join_hosts).await;
-        let responses = discover::discover_peers(client, &urls, local_status.node_id).await?;
+        let mut responses = discover::discover_peers(client, &urls, local_status.node_id).await?;
         check_single_cluster(&responses)?;
+        let other_token_urls = exclude_other_tokens(&mut responses, &local_status);
 
         let peers: BTreeMap<u64, BootstrapStatus> = responses
             .iter()
@@ -358,6 +362,9 @@ pub(crate) async fn create_or_join(
                     );
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
+                }
+                if reserved_id.is_none() {
+                    check_admission(client, cluster_id, &local_status, &responses).await?;
                 }
 
                 let mut local = local.lock();
@@ -401,11 +408,69 @@ pub(crate) async fn create_or_join(
                 if !unresolved.is_empty() {
                     message += &format!("; cannot resolve {} (--join)", unresolved.join(", "));
                 }
+                for url in other_token_urls {
+                    message += &format!("; the node at {url} has another --initial-cluster-token");
+                }
                 report_progress(progress, message + &client.describe_failures(&urls));
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
+}
+
+/// Removes the answers of nodes that wait for a cluster with another token, so that they do not
+/// become founders of this one. Returns their URLs.
+fn exclude_other_tokens(responses: &mut HelloResponses, local: &BootstrapStatus) -> Vec<String> {
+    let excluded = responses.extract_if(.., |id, (_, hello)| {
+        let tokens = (&local.member.cluster_token, &hello.member().cluster_token);
+        // A ballot cannot be withdrawn, so its founders count even if their flags have changed.
+        let mut ballots = local.ballot.iter().chain(&hello.seen.ballot);
+        let shares_ballot = ballots.any(|ballot| {
+            ballot.founders.contains_key(id) && ballot.founders.contains_key(&local.node_id)
+        });
+        matches!(tokens, (Some(ours), Some(theirs)) if ours != theirs)
+            && hello.cluster_id().is_none()
+            && !shares_ballot
+    });
+    excluded.map(|(_, (url, _))| url).collect()
+}
+
+/// Fails if the leader would refuse this node. The node asks before it records the cluster in its
+/// data directory, so that it can be started with corrected flags afterwards. Without an answer,
+/// it goes on: the leader checks the actual request in any case.
+async fn check_admission(
+    client: &ControlClient,
+    cluster_id: u64,
+    local: &BootstrapStatus,
+    responses: &HelloResponses,
+) -> Result<(), BootstrapError> {
+    let request = MemberRequest {
+        speaks: ProtocolRange::CURRENT,
+        cluster_id,
+        node_id: local.node_id,
+        member: local.member.clone(),
+        join: true,
+        receives_heartbeats: false,
+    };
+    let members = responses
+        .values()
+        .filter(|(_, hello)| hello.cluster_id() == Some(cluster_id));
+    for (url, _) in members {
+        let mut response = client.preview_admission(url, &request).await;
+        if let Ok(MemberResponse::Leader(Some(leader))) = &response
+            && let Some(leader_url) = leader.address().cloned()
+        {
+            response = client.preview_admission(&leader_url, &request).await;
+        }
+        match response {
+            Ok(MemberResponse::Refused(reason)) => {
+                return Err(BootstrapError::ClaimRefused(reason));
+            }
+            Err(ControlError::Unsupported { .. }) => {}
+            _ => break,
+        }
+    }
+    Ok(())
 }
 
 /// A node must not guess which of two clusters it should join.

@@ -22,6 +22,8 @@ use tokio::time::timeout;
 
 use crate::format::types::Member;
 
+/// The default of `--initial-cluster-token`.
+pub(crate) const DEFAULT_TOKEN: &str = "etcd-cluster";
 /// How long a member waits for SRV records when it looks for its peers. It also knows them from its
 /// own data.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,6 +73,19 @@ pub enum Bootstrap {
 }
 
 impl Bootstrap {
+    /// Whether the node finds the members by itself, instead of having a fixed list.
+    pub(crate) fn uses_discovery(&self) -> bool {
+        !matches!(self, Bootstrap::Static { .. })
+    }
+
+    /// The token of a fixed list.
+    pub(crate) fn token(&self) -> Option<&str> {
+        match self {
+            Bootstrap::Static { token, .. } => Some(token),
+            Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => None,
+        }
+    }
+
     /// The peer URLs at which members may be found. Leaves out names that do not resolve now.
     pub(crate) async fn discovery_urls(&self) -> Vec<String> {
         match self {
@@ -205,7 +220,7 @@ pub enum BootstrapError {
         /// A peer URL of the second cluster.
         other_url: String,
     },
-    /// The cluster rejected this node's claim to the member ID that was reserved for it.
+    /// The cluster does not admit this node, or rejects its claim to a reserved member ID.
     #[error("the cluster rejects this node: {0}")]
     ClaimRefused(String),
 }

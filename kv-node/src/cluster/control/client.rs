@@ -134,6 +134,20 @@ impl ControlClient {
             .await
     }
 
+    /// Asks a node whether its cluster would admit another node. Releases before 0.2.0 lack this
+    /// call.
+    ///
+    /// # Errors
+    /// See [`ControlError`].
+    pub(crate) async fn preview_admission(
+        &self,
+        peer_url: &str,
+        request: &MemberRequest,
+    ) -> Result<MemberResponse, ControlError> {
+        self.call(peer_url, "may-join", request, MEMBERSHIP_CHANGE_TIMEOUT)
+            .await
+    }
+
     /// Asks a node to change the membership for a client.
     ///
     /// # Errors

@@ -50,6 +50,9 @@ pub(crate) trait MembershipHandler: Send + Sync + 'static {
     /// Admits a node or updates its name and addresses, if this node leads.
     fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse>;
 
+    /// Tells a node whether it may join, if this node leads. Changes nothing.
+    fn preview_admission(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse>;
+
     /// Makes a change requested by a client, if this node leads.
     fn change(&self, change: Change) -> BoxFuture<'_, ChangeResponse>;
 
@@ -81,6 +84,7 @@ impl ControlState {
             .with_handler("hello", self, handle_hello)
             .with_handler("agree", self, handle_agree)
             .with_handler("members", self, handle_member_request)
+            .with_handler("may-join", self, handle_preview_admission)
             .with_handler("change", self, handle_change)
             .with_handler("autopilot", self, handle_autopilot)
             .with_handler("look-again", self, handle_recheck_membership)
@@ -140,6 +144,19 @@ async fn handle_member_request(
         Some(handler) => handler.admit(request).await,
         // Raft is not running yet, so there is no leader to refer the caller to.
         None => MemberResponse::Leader(None),
+    })
+}
+
+async fn handle_preview_admission(
+    control: ControlState,
+    request: MemberRequest,
+) -> Result<MemberResponse, Status> {
+    let local_cluster_id = block_in_place(|| control.local.lock().identity().cluster_id);
+    Ok(match control.membership_handler.get() {
+        Some(handler) if local_cluster_id == Some(request.cluster_id) => {
+            handler.preview_admission(request).await
+        }
+        _ => MemberResponse::Leader(None),
     })
 }
 

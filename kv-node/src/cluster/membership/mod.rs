@@ -9,6 +9,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `rules` | which changes are allowed (no I/O) |
+//! | `admission` | which nodes may join without having been added (no I/O) |
 //! | `changes` | changes requested by clients, on any node |
 //! | `autopilot` | changes that the leader makes automatically (no I/O) |
 //! | `health` | how long members have been silent, and whether their logs keep up |
@@ -22,6 +23,7 @@
 //!
 //! A history has forked if its committed entries differ from the cluster's.
 
+mod admission;
 mod announce;
 pub(crate) mod autopilot;
 mod autopilot_runner;
@@ -98,6 +100,7 @@ pub struct Membership {
     duplicates: DuplicateCheck,
     peer_logs: PeerLogs,
     store: Store,
+    requires_peer_certificate: bool,
     learners_max: usize,
     policy: Policy,
     unix_time: UnixClock,
@@ -117,8 +120,10 @@ pub(crate) struct MemberSources {
     /// Finds out which process runs as a member.
     pub duplicates: DuplicateCheck,
     pub peer_logs: PeerLogs,
-    /// Contains the alarms.
+    /// Contains the alarms, and whether authentication is enabled.
     pub store: Store,
+    /// Whether every caller on this node's peer ports has presented a trusted certificate.
+    pub requires_peer_certificate: bool,
 }
 
 /// Why a membership change did not succeed.
@@ -158,6 +163,7 @@ impl Membership {
             duplicates: sources.duplicates,
             peer_logs: sources.peer_logs,
             store: sources.store,
+            requires_peer_certificate: sources.requires_peer_certificate,
             learners_max,
             policy,
             unix_time,
@@ -217,7 +223,7 @@ impl Membership {
             return response;
         }
 
-        let Some(_permit) = self.acquire_change_permit().await else {
+        let Some(permit) = self.acquire_change_permit().await else {
             return MemberResponse::Leader(None);
         };
         // Another process may have announced itself as this member in the meantime.
@@ -251,7 +257,10 @@ impl Membership {
                 }
                 ChangeMembers::SetNodes([(node_id, member)].into())
             }
-            None if join => self.plan_join(node_id, member),
+            None if join => match self.check_newcomer(&member, &permit).await {
+                MemberResponse::Done => self.plan_join(node_id, member),
+                response => return response,
+            },
             None => return MemberResponse::Removed,
         };
 
@@ -262,6 +271,61 @@ impl Membership {
                 tracing::warn!(error, "cannot change the membership");
                 MemberResponse::Leader(None)
             }
+        }
+    }
+
+    /// Tells a node whether it may join, without changing anything.
+    async fn preview_admission_as_leader(&self, request: MemberRequest) -> MemberResponse {
+        let Some(permit) = self.acquire_change_permit().await else {
+            return MemberResponse::Leader(None);
+        };
+        if self.member(request.node_id).is_some() {
+            return MemberResponse::Done;
+        }
+        self.check_newcomer(&request.member, &permit).await
+    }
+
+    /// `Done` if a node that is not a member may become one: a client has added it, or it meets the
+    /// rules of [`admission`].
+    async fn check_newcomer(&self, newcomer: &Member, permit: &ChangePermit) -> MemberResponse {
+        if self.find_unstarted_member(&newcomer.peer_urls).is_some() {
+            return MemberResponse::Done;
+        }
+
+        // A new leader may not have applied `auth enable` yet.
+        let wait = self.raft.wait(Some(COMMIT_TIMEOUT));
+        let applied = wait.applied_index_at_least(Some(permit.read_index), "admitting a node");
+        if applied.await.is_err() {
+            return MemberResponse::Leader(None);
+        }
+        let lacks_credentials =
+            self.store.auth(|auth| auth.is_enabled()) && !self.requires_peer_certificate;
+
+        // This node may lead before its current settings are in the membership.
+        let local = self.duplicates.local_hello().seen;
+        let mut members = self.list_members();
+        members.insert(local.node_id, local.member);
+        let members: Vec<Member> = members.into_values().collect();
+
+        let Err(exclusion) = admission::check(newcomer, &members, lacks_credentials) else {
+            return MemberResponse::Done;
+        };
+        tracing::warn!(
+            name = newcomer.name,
+            peer_urls = newcomer.peer_urls.join(","),
+            "refused a node that nobody has added: {exclusion}"
+        );
+        MemberResponse::Refused(exclusion.explain(newcomer))
+    }
+
+    /// The response that refers a node to the leader; `None` if this node leads.
+    fn refer_to_leader(&self) -> Option<MemberResponse> {
+        match self.leadership.current() {
+            Leader::Local => None,
+            Leader::Remote(_, member) => {
+                Some(MemberResponse::Leader(Some(Arc::unwrap_or_clone(member))))
+            }
+            Leader::Unknown => Some(MemberResponse::Leader(None)),
         }
     }
 
@@ -507,12 +571,18 @@ fn has_responded(metrics: &RaftMetrics<TypeConfig>, id: u64, silence_timeout: Du
 impl MembershipHandler for Membership {
     fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse> {
         Box::pin(async move {
-            match self.leadership.current() {
-                Leader::Local => self.admit_as_leader(request).await,
-                Leader::Remote(_, member) => {
-                    MemberResponse::Leader(Some(Arc::unwrap_or_clone(member)))
-                }
-                Leader::Unknown => MemberResponse::Leader(None),
+            match self.refer_to_leader() {
+                Some(referral) => referral,
+                None => self.admit_as_leader(request).await,
+            }
+        })
+    }
+
+    fn preview_admission(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse> {
+        Box::pin(async move {
+            match self.refer_to_leader() {
+                Some(referral) => referral,
+                None => self.preview_admission_as_leader(request).await,
             }
         })
     }

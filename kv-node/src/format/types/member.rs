@@ -54,6 +54,13 @@ pub struct Member {
     /// before 0.1.6 announce none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<u32>,
+    /// The `--initial-cluster-token` of its node, see `cluster::membership::admission`. Releases
+    /// before 0.2.0 announce none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_token: Option<String>,
+    /// Whether its node has `--join` or `--discovery-srv`. Releases before 0.2.0 do not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_discovery: bool,
     /// Fields of later releases, preserved unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, serde_json::Value>,

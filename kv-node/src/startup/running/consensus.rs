@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kv_store::Store;
+use kv_tls::internals::requires_client_certificate;
 use kv_wal::Wal;
 use openraft::{Config as RaftConfig, SnapshotPolicy};
 use tokio::{
@@ -57,6 +58,13 @@ pub(super) struct RaftComponents {
 }
 
 impl Running {
+    /// Whether every node that reaches a peer port has presented a trusted certificate.
+    fn requires_peer_certificate(&self) -> bool {
+        let tls = self.tls.peer.as_ref();
+        tls.is_some_and(requires_client_certificate)
+            && self.settings.listen_peer.iter().all(|listen| !listen.http)
+    }
+
     /// Starts Raft. The node does not serve clients yet.
     pub(super) async fn start_raft(
         &self,
@@ -185,6 +193,7 @@ impl Running {
             duplicates: duplicate_check,
             peer_logs: peer_logs.clone(),
             store: store.clone(),
+            requires_peer_certificate: self.requires_peer_certificate(),
         };
         let membership = Membership::new(
             ids.cluster_id,

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use super::{REPAIR_INTERVAL_MIN, RunError, Running, open, service_manager};
 use crate::{
     cli::settings::Settings,
-    cluster::bootstrap::Bootstrap,
     data_dir::storage::SALVAGE_HINT,
     node::{Node, env::Env},
     runtime::blocking::block_in_place,
@@ -228,7 +227,7 @@ async fn run_until_stopped(
 /// of a member that was removed while it was down. The next start acquires another one, or joins as
 /// a new member. A node that is removed after it has begun to serve clients exits instead.
 fn uses_subdir_of_removed_member(running: &Running, node: &Node) -> bool {
-    let uses_discovery = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
+    let uses_discovery = running.settings.bootstrap.uses_discovery();
     let has_served = *node.inner.is_serving.borrow();
     running.settings.shares_data_dir
         && uses_discovery

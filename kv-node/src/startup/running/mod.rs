@@ -241,6 +241,10 @@ impl Running {
             DataDir::open(&settings.data_dir)?
         };
         let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
+        if !has_log {
+            let checked = settings.tls.check_new_member(&settings.listen_peer);
+            checked.map_err(ConfigError::from)?;
+        }
         let log_lock = log_dir::set_up(&settings.data_dir, settings.wal_dir.as_deref(), has_log)?;
         dir.keep_log_lock(log_lock);
         settings
@@ -365,6 +369,8 @@ impl Running {
             client_urls: settings.client_urls.clone(),
             zone: settings.zone.clone(),
             protocol: Some(settings.formats.protocol),
+            cluster_token: settings.cluster_token.clone(),
+            uses_discovery: settings.uses_discovery,
             ..Member::default()
         };
         let local_node = Arc::new(Mutex::new(LocalNode::new(

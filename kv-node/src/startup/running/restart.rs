@@ -11,7 +11,7 @@
 use super::{Running, error::RunError, fencing::fence};
 use crate::{
     cluster::{
-        bootstrap::{Bootstrap, BootstrapError, discover},
+        bootstrap::{BootstrapError, discover},
         control::{ControlClient, HelloResponse},
         duplicates::DuplicateCheck,
         fencing,
@@ -52,8 +52,7 @@ impl Running {
         // Unlike a static list, discovery says where the members are now. After containers have
         // been recreated at new addresses, there is no other way to find them. A cluster of one
         // knows no addresses but those in its flags.
-        let has_discovery = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
-        if has_discovery || fencing::is_only_member(&identity) {
+        if self.settings.bootstrap.uses_discovery() || fencing::is_only_member(&identity) {
             responses.extend(listed_peers.iter().map(|(_, hello)| hello.clone()));
         }
         if let Some(successor) = fencing::find_successor(&identity, &responses) {

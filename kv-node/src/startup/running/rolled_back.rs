@@ -18,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use super::{Running, error::RunError};
 use crate::{
     cluster::{
-        bootstrap::Bootstrap,
         control::{CallRegistry, ControlClient, RequestWithLogSummary},
         membership::JoinRejection,
         peer_calls::{AddressPolicy, ask_all},
@@ -176,7 +175,7 @@ impl Running {
             return Ok(false);
         }
 
-        let uses_discovery = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
+        let uses_discovery = self.settings.bootstrap.uses_discovery();
         let (_, election_timeout) = self.settings.raft_timing();
         let quorum_timeout = election_timeout * QUORUM_WAIT_ELECTION_TIMEOUTS;
         if !uses_discovery
