@@ -31,6 +31,11 @@ async fn wait_for_output(cluster: &Cluster, line: &str, text: &str) -> String {
     .await
 }
 
+async fn check_exit_code(cluster: &Cluster) -> Option<i32> {
+    let mut command = client_command(&cluster.endpoints(), "status --check");
+    command.run_async().await.status.code()
+}
+
 /// Starts a balancer for the nodes and for a site with one web app, which never responds.
 fn start_site_balancer(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
     let port = reserve_ports(4);
@@ -61,7 +66,7 @@ async fn wait_for_box(browser: &Browser, tier: &str, tone: &str, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_reports_a_site_without_web_apps_and_still_succeeds() {
+async fn status_reports_a_site_without_web_apps_and_its_check_fails() {
     let mut system = System::start(1).await;
     let all_up = "uses 1 of 1 node and 2 of 2 web apps";
     wait_for_output(&system.cluster, "status --check", all_up).await;
@@ -71,20 +76,22 @@ async fn status_reports_a_site_without_web_apps_and_still_succeeds() {
         web_app.terminate(DEADLINE).await;
     }
     let revision = system.cluster.hashes().await[0].revision;
-    let status = wait_for_output(&system.cluster, "status --check", "finds no web app").await;
+    let status = wait_for_output(&system.cluster, "status", "finds no web app").await;
     assert!(
         status.contains("error: The site is down [site-down]"),
         "{status}"
     );
+    assert_eq!(check_exit_code(&system.cluster).await, Some(2));
 
-    // Clients of earlier releases derive their exit code from `problems`.
+    // `problems` has only those of the cluster itself.
     let report = run(&system.cluster, "status -w json").await;
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!(report["problems"], json!([]));
     assert_eq!(report["balancer_problems"][0]["code"], "site-down");
 
     system.balancer.terminate(DEADLINE).await;
-    wait_for_output(&system.cluster, "status --check", "was stopped").await;
+    wait_for_output(&system.cluster, "status", "was stopped").await;
+    assert_eq!(check_exit_code(&system.cluster).await, Some(2));
     assert_eq!(system.cluster.hashes().await[0].revision, revision);
 }
 

@@ -156,7 +156,11 @@ impl Session {
         }
 
         let endpoint_findings = unexplained_endpoint_findings(&cluster, endpoint_faults.unusable);
-        let check_exit = exit_code_for_check(&cluster, findings.iter().chain(&endpoint_findings));
+        let all_findings = findings
+            .iter()
+            .chain(&endpoint_findings)
+            .chain(&balancers.balancer_problems);
+        let check_exit = exit_code_for_check(&cluster, all_findings);
         match format {
             WriteOut::Json => print(format_json(
                 &cluster,
@@ -168,7 +172,6 @@ impl Session {
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(endpoint_findings);
-                // A site that is down is no fault of the cluster, so `check_exit` ignores it.
                 findings.extend(balancers.balancer_problems);
                 let hint_builder =
                     HintCommandBuilder::for_remedies(&self.global, self.caller, &cluster);
@@ -240,11 +243,7 @@ fn normalize_address(endpoint: &str) -> String {
 /// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some
 /// seconds before there is a finding.
 fn exit_code_for_check<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
-    // An application at its own quota does not affect the others.
-    let severities: Vec<&str> = findings
-        .filter(|finding| finding.code != "prefix-quota")
-        .map(|finding| &*finding.problem.severity)
-        .collect();
+    let severities: Vec<&str> = findings.map(|finding| &*finding.problem.severity).collect();
     // The failure tolerance is the number of further voters that the cluster can lose.
     let lacks_working_quorum = cluster
         .failure_tolerance

@@ -2,8 +2,7 @@
 //! and no clock.
 //!
 //! A balancer reports to all nodes, so it stays known when one of them restarts or cannot be
-//! reached. Its findings are no faults of the cluster: they change neither the summary nor the exit
-//! code of `quorate status`.
+//! reached. Its findings are no faults of the cluster, so they do not change the summary.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,16 +19,19 @@ use super::{merge::PollResults, units::millis};
 
 /// A balancer counts as silent once its latest report is older than this.
 const BALANCER_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a balancer that has just started may be without a usable node.
+const BALANCER_START_MAX: Duration = Duration::from_secs(10);
 /// How long a silent balancer is listed while another one does its work. A replacement in a
 /// container has another host name, so it cannot be recognized as the same balancer.
 const REPLACED_BALANCER_RETENTION: Duration = Duration::from_secs(600);
 
 const SITE_FIX: &str = "Start the web apps. If they run, the balancer's statistics page shows why they get no requests.";
 const SERVICE_FIX: &str = "The balancer's statistics page lists the services and their instances.";
+const NODES_FIX: &str = "The balancer's statistics page shows why it cannot use the nodes.";
 const BALANCER_FIX: &str = "Start the balancer again. If it runs, its log says why it cannot report to the nodes. A balancer that was removed is forgotten within an hour.";
 
 /// The balancers and their problems.
-pub(super) fn status(results: &PollResults, has_leader: bool) -> BalancerStatus {
+pub(super) fn status(results: &PollResults, has_leader: bool, is_standby: bool) -> BalancerStatus {
     let known = latest_reports(results);
     let is_listed = |balancer: &&Balancer| !is_obsolete(balancer, &known);
     let mut balancers: Vec<Balancer> = known.iter().filter(is_listed).cloned().collect();
@@ -39,7 +41,11 @@ pub(super) fn status(results: &PollResults, has_leader: bool) -> BalancerStatus 
     // finding names the cause.
     let mut balancer_problems = Vec::new();
     if has_leader {
-        balancer_problems.extend(check_sites(&balancers));
+        // The nodes and web apps of a standby are not meant to serve before its promotion.
+        if !is_standby {
+            balancer_problems.extend(check_sites(&balancers));
+            balancer_problems.extend(balancers.iter().filter_map(check_nodes));
+        }
         for balancer in &balancers {
             balancer_problems.extend(check_balancer(balancer, &balancers));
         }
@@ -181,6 +187,16 @@ fn check_balancer(balancer: &Balancer, all: &[Balancer]) -> Option<Finding> {
     Some(finding)
 }
 
+/// The finding about a running balancer that has no node to which it can send requests.
+fn check_nodes(balancer: &Balancer) -> Option<Finding> {
+    let report = &balancer.report;
+    let has_started = report.uptime_ms > millis(BALANCER_START_MAX);
+    (balancer.health == Health::Up && has_started && report.store.usable == 0).then(|| {
+        let text = format!("The balancer {} has no usable node", name(balancer));
+        new_finding("balancer-down", "error", text, NODES_FIX)
+    })
+}
+
 fn name(balancer: &Balancer) -> String {
     escape_controls(balancer.report.name())
 }
@@ -196,7 +212,7 @@ fn new_finding(code: &str, severity: &str, text: String, fix: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::internals::balancers::Report;
+    use kv_proto::internals::balancers::{Frontend, Report};
 
     use super::*;
     use crate::overview::{merge::PolledMember, messages::StateResponse};
@@ -208,6 +224,10 @@ mod tests {
                 id: id.to_owned(),
                 host: host.to_owned(),
                 uptime_ms: 60_000,
+                store: Frontend {
+                    usable: 1,
+                    ..Frontend::default()
+                },
                 site: Some(Site {
                     state,
                     ..Site::default()
@@ -226,6 +246,11 @@ mod tests {
 
     /// The IDs of the listed balancers and the findings, if each report is held by another member.
     fn describe(reports: Vec<Balancer>) -> String {
+        let is_standby = false;
+        describe_for(reports, is_standby)
+    }
+
+    fn describe_for(reports: Vec<Balancer>, is_standby: bool) -> String {
         let members = reports.into_iter().map(|balancer| PolledMember {
             latest: Some(StateResponse {
                 balancers: vec![balancer],
@@ -239,7 +264,7 @@ mod tests {
         };
 
         let has_leader = true;
-        let status = status(&results, has_leader);
+        let status = status(&results, has_leader, is_standby);
         let ids = status.balancers.into_iter().map(|listed| listed.report.id);
         let findings = status.balancer_problems.into_iter();
         let texts = findings.map(|finding| finding.problem.text);
@@ -260,6 +285,22 @@ mod tests {
             describe(vec![up("a", 1), down("b", 1)]),
             "a, b, The site is down on 1 balancer"
         );
+    }
+
+    #[test]
+    fn a_balancer_needs_a_usable_node_once_it_has_started() {
+        let mut cut_off = balancer("a", "a", SiteState::Up, 1);
+        cut_off.report.store.usable = 0;
+        assert_eq!(
+            describe(vec![cut_off.clone()]),
+            "a, The balancer a:0 has no usable node"
+        );
+
+        let is_standby = true;
+        assert_eq!(describe_for(vec![cut_off.clone()], is_standby), "a");
+
+        cut_off.report.uptime_ms = 1000;
+        assert_eq!(describe(vec![cut_off]), "a");
     }
 
     #[test]

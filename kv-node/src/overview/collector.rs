@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Durat
 use bytes::Bytes;
 use futures::FutureExt;
 use kv_process::internals::contain_panics;
-use kv_proto::{cluster::Busy, usage::Usage};
+use kv_proto::{cluster::Busy, copies::StandbyState, usage::Usage};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -114,7 +114,9 @@ impl ReportJson {
             report["scheduled_backups"] = json!(backups);
         }
 
-        let balancers = balancers::status(results, cluster.leader.is_some());
+        let standby = archive_and_standby.standby.as_ref();
+        let is_standby = standby.is_some_and(|it| it.state() != Some(StandbyState::Primary));
+        let balancers = balancers::status(results, cluster.leader.is_some(), is_standby);
         let public_balancers = balancers::without_instances(balancers.clone());
         add_fields(&mut report, json!(public_balancers));
         report["hides_busiest"] = json!(true);

@@ -130,11 +130,6 @@ async fn only_root_sees_the_prefix_at_its_quota() {
         assert!(top.contains(text), "{top}");
     }
 
-    // A prefix at its quota does not make `status --check` fail.
-    eventually("a healthy cluster", || async {
-        run_client(&url, "status --check --user root:secret")
-            .await
-            .into_result()
-    })
-    .await;
+    let check = run_client(&url, "status --check --user root:secret").await;
+    assert_eq!(check.status.code(), Some(1), "{check:?}");
 }

@@ -180,8 +180,8 @@ pub struct BalancerStatus {
     /// The balancers, ordered by name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub balancers: Vec<Balancer>,
-    /// Findings about balancers and their sites. They are kept out of `problems`, from which
-    /// clients of all releases derive the exit code of `status --check`.
+    /// Findings about balancers and their sites. They are kept out of `problems`, which has
+    /// those of the cluster itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub balancer_problems: Vec<Finding>,
 }
