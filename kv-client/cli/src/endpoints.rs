@@ -148,8 +148,8 @@ impl Session {
 
         check_responses(
             &responses,
-            "did not respond",
-            "check that those nodes are running and reachable",
+            "returned no hash",
+            "the output shows the reason",
         )
     }
 
@@ -361,13 +361,13 @@ fn check_responses<T>(
         return Err(error.clone().into());
     }
 
-    let hint = connection_hint(&error.to_string()).unwrap_or(hint);
     let message = format!("{failed_count} of {} endpoints {verdict}", responses.len());
-    Err(Failure::new(
-        Failure::from(error.clone()).exit,
-        message,
-        hint,
-    ))
+    let exit = Failure::from(error.clone()).exit;
+    Err(match connection_hint(&error.to_string()) {
+        // With its cause, the failure is not taken for a missing quorum.
+        Some(hint) => Failure::new(exit, format!("{message}: {error}"), hint),
+        None => Failure::new(exit, message, hint),
+    })
 }
 
 /// Why an endpoint did not respond, without the endpoint's name, which is printed next to it.
