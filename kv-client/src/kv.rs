@@ -71,8 +71,8 @@ impl Client {
     }
 }
 
-/// Makes the order explicit. Without one, a server takes the first keys in key order, and sorts only
-/// those.
+/// Makes the order explicit. Without one, a server takes the first keys in key order, and sorts
+/// only those.
 fn sort_before_limit(range: &mut RangeRequest) {
     let has_target = range.sort_target() != SortTarget::Key;
     if range.limit > 0 && has_target && range.sort_order == i32::from(SortOrder::None) {

@@ -122,7 +122,7 @@ fn client_arguments(command: &str) -> Option<&str> {
 }
 
 /// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it. Also
-/// `None` if `ETCDCTL_DISCOVERY_SRV` selects the endpoints, because the flag would conflict with it.
+/// `None` if `ETCDCTL_DISCOVERY_SRV` selects the endpoints, because the flag would conflict.
 fn endpoints_flag(global: &Global) -> Option<String> {
     if env::var_os("ETCDCTL_DISCOVERY_SRV").is_some_and(|domain| !domain.is_empty()) {
         return None;

@@ -25,7 +25,8 @@ pub(crate) fn pasteable_argument(name: &[u8]) -> Option<String> {
 }
 
 /// The command that gives a quota twice the room of `needed`, and lowers no limit. It repeats both
-/// limits, because clients before 0.2.0 remove one that is omitted. A field of 0 leaves its limit unchanged.
+/// limits, because clients before 0.2.0 remove one that is omitted. A field of 0 leaves its
+/// limit unchanged.
 pub(crate) fn raise_quota_command(
     prefix_argument: &str,
     quota: &Quota,
