@@ -1,7 +1,7 @@
 //! Ends an open connection once the other side's certificate is no longer accepted.
 //!
 //! The certificate is verified again after every reload of the files, as of the time of its
-//! handshake. So only a change of CAs or revocation lists ends a connection, and an expiry does not.
+//! handshake. So only a change of CAs or revocation lists ends a connection, not an expiry.
 //! The check is part of the stream, and thus holds for every protocol on top of it.
 
 use std::{
