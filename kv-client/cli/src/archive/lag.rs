@@ -92,7 +92,7 @@ impl LagCheck {
         Err(Failure::new(Exit::Other, message, BEHIND_HINT))
     }
 
-    /// Fails if the leader's uploads have been failing for longer than `max_lag`. Changes of leases,
+    /// Fails if the leader's uploads have been failing for more than `max_lag`. Changes of leases,
     /// users and roles have no revision, so only the leader can tell that they may be missing.
     pub(super) async fn check_reported_lag(&self, client: &Client) -> Result<(), Failure> {
         let (_cluster, copies) = client.cluster_with_copies().await?;

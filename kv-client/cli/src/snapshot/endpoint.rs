@@ -1,7 +1,7 @@
 //! Chooses the endpoint from which a backup is saved.
 //!
 //! A member sends what it has stored without asking the others, because it may hold the last copy.
-//! So the command first proves with a linearizable read that the member has all acknowledged writes.
+//! So a linearizable read must first prove that the member has all acknowledged writes.
 
 use kv_client::{Client, Config};
 
