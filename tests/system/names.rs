@@ -216,22 +216,68 @@ async fn a_blocked_name_cannot_be_registered_in_any_spelling() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_that_leaves_a_name_on_the_page_says_so() {
+async fn a_block_that_would_leave_the_intended_name_on_the_page_is_refused() {
     let system = start_with_names(&["O’Brien"]).await;
-    let block = names(&system, "block O'Brien", &[]);
-    assert!(
-        block.stderr_text().contains("“O’Brien” is registered"),
-        "{block:?}"
-    );
+    names(&system, "block O'Brien", &[]).assert_failure(1, "“O’Brien” is registered");
+    names(&system, "block O*", &[]).assert_failure(1, "not a pattern");
+    assert_eq!(names(&system, "list --blocked", &[]).assert_success(), "");
 
-    let removal = names(&system, "remove O’Brien", &[]);
-    names(&system, "block O’Brien", &[]).assert_success();
+    names(&system, "block O'Brien --exact", &[]).assert_success();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_take_only_their_share_of_the_quota_by_default() {
+    let system = System::start_with_flags(1, &["--quota-backend-bytes=1048576"], &[], &[]).await;
+    let browser = system.browser();
+    eventually("the site", || browser.names()).await;
+    for web_app in &system.web {
+        web_app.wait_until_logged("names_max=64").await;
+    }
+
+    // Each of the two web apps may accept a few names without counting.
+    let mut accepted = 0;
+    while post(&system, &format!("Spam {accepted}")).await["error"] != "closed" {
+        accepted += 1;
+        assert!(accepted <= 64 + 2 * 4);
+    }
+    assert!(accepted >= 64);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_name_stays_hidden_after_an_undo_of_its_removal() {
+    let system = start_with_names(&["Ada", "Adam"]).await;
+    let get = async |path: &str| {
+        let request = http_client().get(format!("{}{path}", system.site()));
+        request.send().await.unwrap()
+    };
+    let removal = names(&system, "remove adam", &[]);
+    let block = names(&system, "block adam -w json", &[]).assert_success();
+    let block: Value = serde_json::from_str(&block).unwrap();
+    let mut events = get(&format!("/events?after={}", block["revision"])).await;
+
     paste_undo_hint(&removal);
-    let list = names(&system, "list --blocked", &[]);
-    assert!(
-        list.stderr_text().contains("“O’Brien” is registered"),
-        "{list:?}"
-    );
+    let mut received = String::new();
+    while let Some(chunk) = events.chunk().await.unwrap() {
+        received += &String::from_utf8_lossy(&chunk);
+        assert!(!received.contains("Adam"), "{received}");
+    }
+    assert!(received.contains("event: missed"), "{received}");
+
+    for path in ["/", "/?registered=adam", "/names/ad", "/api/names"] {
+        let text = get(path).await.text().await.unwrap();
+        assert!(text.contains("Ada") && !text.contains("Adam"), "{text}");
+    }
+    for path in ["/names/adam", "/api/names/adam"] {
+        assert_eq!(get(path).await.status(), 404, "{path}");
+    }
+    assert_eq!(post(&system, "adam").await["error"], "blocked");
+    for command in ["list", "export"] {
+        let output = names(&system, command, &[]).assert_success();
+        assert!(!output.contains("Adam"), "{output}");
+    }
+
+    names(&system, "unblock adam", &[]).assert_success();
+    assert_eq!(get("/api/names/adam").await.status(), 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

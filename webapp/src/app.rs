@@ -163,7 +163,10 @@ impl App {
         entry: &StoredEntry,
         submission: Submission,
     ) -> Result<Option<Registration>, StoreError> {
-        let names = self.count_names_if_limited().await?;
+        let names = match &self.name_limit {
+            Some(limit) if limit.take_place_without_count() => None,
+            _ => self.count_names_if_limited().await?,
+        };
         // The name may be taken, also by an earlier attempt that got the last place.
         if names.is_some_and(|names| self.is_limit_reached(names)) {
             return self.registry.read_outcome(name, entry).await;
@@ -190,14 +193,16 @@ impl App {
         Err(error)
     }
 
-    /// The number of names. `None` if they have no limit, which a public site always has.
+    /// The number of names. `None` if they have no limit, which `quorate web` always sets.
     async fn count_names_if_limited(&self) -> Result<Option<u64>, StoreError> {
-        if self.name_limit.is_none() {
+        let Some(limit) = &self.name_limit else {
             return Ok(None);
-        }
+        };
 
         let version = self.store_version.get(|_| read_version(&self.registry));
-        Ok(Some(version.await?.total()))
+        let names = version.await?.total();
+        limit.record_count(names);
+        Ok(Some(names))
     }
 
     /// Like [`App::is_closed_at`], with the current number of names.

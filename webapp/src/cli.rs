@@ -37,7 +37,7 @@ pub struct Args {
         long,
         env = "QUORATE_WEB_LISTEN",
         value_name = "HOST:PORT",
-        default_value = "0.0.0.0:3000"
+        default_value = "127.0.0.1:3000"
     )]
     pub listen: String,
 
@@ -57,7 +57,7 @@ pub struct Args {
     pub host_name: Option<String>,
 
     /// URL of this instance, announced in the store for the balancer; "auto" uses the system's host
-    /// name and the port
+    /// name and the port, or the address of --listen if that is on loopback
     #[arg(long, env = "QUORATE_WEB_ADVERTISE", value_name = "URL", value_parser = parse_advertise_url)]
     pub advertise: Option<String>,
 
@@ -92,6 +92,11 @@ pub enum RunError {
     /// An endpoint or a TLS file cannot be used.
     #[error("--endpoints")]
     Endpoints(#[from] kv_client::Error),
+    /// Certificates are set, but no endpoint uses TLS.
+    #[error(
+        "--cacert and --cert would have no effect, because --endpoints begin with http://: use https://, or omit them"
+    )]
+    UnusedCertificates,
     /// The port cannot be opened.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -148,6 +153,9 @@ pub(crate) async fn serve(
         },
         ..Config::new(endpoints.iter())
     };
+    if config.has_unused_certificates() {
+        return Err(RunError::UnusedCertificates);
+    }
     let client = Client::new(config)?;
     // The client rereads the file if its password is rejected, so a new password needs no restart.
     set_password_file(&client, password_file(&login));
@@ -159,7 +167,7 @@ pub(crate) async fn serve(
     let stop = CancellationToken::new();
     let announce_task = advertise.map(|url| {
         let instance = Instance {
-            address: advertised_url(url, address, protections.is_public),
+            address: advertised_url(url, address),
             host: host.clone(),
             paths: Vec::new(),
             timeout: None,
@@ -183,7 +191,7 @@ pub(crate) async fn serve(
     let registry = Registry::new(client);
     let app = App {
         is_public: protections.is_public,
-        name_limit,
+        name_limit: Some(name_limit),
         console_url: console.filter(|_| !protections.is_public),
         ..App::new(registry, name_feed, Arc::new(SystemClock), host)
     };
@@ -209,40 +217,35 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Resolves `--advertise`. A public web app listens on the loopback address by default, which the
-/// host name need not resolve to.
-fn advertised_url(url: String, address: SocketAddr, is_public: bool) -> String {
+/// Resolves `--advertise`. The host name need not resolve to a loopback address.
+fn advertised_url(url: String, address: SocketAddr) -> String {
     if url != ADVERTISE_AUTO {
         url
-    } else if is_public && address.ip().is_loopback() {
+    } else if address.ip().is_loopback() {
         format!("http://{address}")
     } else {
         format!("http://{}:{}", system_host_name(), address.port())
     }
 }
 
-/// Returns the limit on names. The default limit of a public site follows the store's quota until
-/// `stop` is cancelled.
+/// Returns the limit on names. The default follows the store's quota until `stop` is cancelled.
 fn start_name_limit(
     protections: Protections,
     client: &Client,
     endpoints: Vec<String>,
     stop: &CancellationToken,
-) -> Option<Arc<NameLimit>> {
+) -> Arc<NameLimit> {
     if let Some(names_max) = protections.names_max {
-        return Some(Arc::new(NameLimit::fixed(names_max)));
-    }
-    if !protections.is_public {
-        return None;
+        return Arc::new(NameLimit::fixed(names_max));
     }
 
-    let limit = Arc::new(NameLimit::for_public_site());
+    let limit = Arc::new(NameLimit::share_of_quota(protections.is_public));
     let (task_limit, client, stop) = (Arc::clone(&limit), client.clone(), stop.clone());
     tokio::spawn(async move {
         stop.run_until_cancelled(task_limit.follow_quota(&client, &endpoints))
             .await
     });
-    Some(limit)
+    limit
 }
 
 fn system_host_name() -> String {

@@ -26,7 +26,7 @@ const SCAN_BATCH_KEYS: usize = 1000;
 /// Roughly how many consecutive keys can be read for the cost of checking one row of an index.
 const ROW_CHECK_COST_KEYS: u64 = 8;
 /// In a range request, this stands for the latest revision.
-const LATEST_REVISION: i64 = 0;
+pub(crate) const LATEST_REVISION: i64 = 0;
 
 /// A page of the list, newest entries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,9 +39,9 @@ pub(crate) struct Page {
     pub older: Option<Cursor>,
     /// Total number of primary keys; only known on the first page.
     pub total: Option<u64>,
-    /// How many of them do not hold the entry of their name, and are therefore not listed. Only a
-    /// scan finds them, so this can be too low if the list has several pages.
-    pub invalid_keys: u64,
+    /// How many of them are not listed, because their name is blocked or they do not hold its
+    /// entry. Only a scan counts them, so this can be too low if the list has several pages.
+    pub unlisted_keys: u64,
     /// The revision of the store at which the page was read.
     pub revision: i64,
 }
@@ -103,7 +103,7 @@ pub(crate) async fn read_first_page(
         registry,
         revision: version.revision(),
         total: Some(version.total),
-        invalid_keys: 0,
+        unlisted_keys: 0,
     };
 
     let cursor = None;
@@ -128,7 +128,7 @@ pub(crate) async fn read_page(
             registry,
             revision: LATEST_REVISION,
             total: None,
-            invalid_keys: 0,
+            unlisted_keys: 0,
         };
         match reader.read_page(cursor, limit).await {
             // The revision may have been compacted between two reads.
@@ -146,7 +146,7 @@ struct PageReader<'a> {
     /// The number of names, once they have been counted.
     total: Option<u64>,
     /// The primary keys that the latest scan has skipped.
-    invalid_keys: u64,
+    unlisted_keys: u64,
 }
 
 impl PageReader<'_> {
@@ -181,7 +181,7 @@ impl PageReader<'_> {
             newer: newer_boundary.map(|row| Cursor::NewerThan(row.position())),
             older: older_boundary.map(|row| Cursor::OlderThan(row.position())),
             total,
-            invalid_keys: self.invalid_keys,
+            unlisted_keys: self.unlisted_keys,
             revision: self.revision,
             entries: rows.into_iter().map(|row| row.entry).collect(),
         })
@@ -295,7 +295,7 @@ impl PageReader<'_> {
     }
 
     /// Reads the primary key of each row's name, and returns the entries that still hold the row's
-    /// registration. Skips the stale rows of names that were deleted or registered again.
+    /// registration. Skips the rows of names that were deleted, registered again or blocked.
     async fn fetch_current_entries(
         &mut self,
         rows: &[KeyValue],
@@ -303,11 +303,17 @@ impl PageReader<'_> {
         let (positions, keys): (Vec<Position>, Vec<String>) =
             rows.iter().filter_map(parse_index_row).unzip();
         let primary_kvs = self.registry.get_all(keys, self.revision).await?;
+        let existing = primary_kvs.iter().flatten().map(|kv| kv.key.clone());
+        let blocked = self
+            .registry
+            .blocked_among(existing.collect(), self.revision)
+            .await?;
         let current = positions
             .into_iter()
             .zip(primary_kvs)
             .filter_map(|(position, kv)| {
-                StoredEntry::from_primary_kv(&kv?).filter(|stored| stored.position() == position)
+                let kv = kv.filter(|kv| !blocked.contains(&kv.key))?;
+                StoredEntry::from_primary_kv(&kv).filter(|stored| stored.position() == position)
             });
         Ok(current.collect())
     }
@@ -318,14 +324,18 @@ impl PageReader<'_> {
         cursor: Option<Cursor>,
         limit: usize,
     ) -> Result<Vec<StoredEntry>, StoreError> {
-        self.invalid_keys = 0;
+        self.unlisted_keys = 0;
+        let mut blocked_names = 0;
         let mut nearest_to_cursor = BTreeMap::new();
         let mut next_key = Some(Bytes::from(BY_NAME));
         while let Some(start) = next_key {
             let response = self
                 .range(start, prefix_end(BY_NAME.as_bytes()), SCAN_BATCH_KEYS)
                 .await?;
-            for kv in &response.kvs {
+            let keys = response.kvs.iter().map(|kv| kv.key.clone()).collect();
+            let blocked = self.registry.blocked_among(keys, self.revision).await?;
+            blocked_names += blocked.len() as u64;
+            for kv in response.kvs.iter().filter(|kv| !blocked.contains(&kv.key)) {
                 let Some(stored) = StoredEntry::from_primary_kv(kv) else {
                     self.count_invalid_key(&kv.key);
                     continue;
@@ -355,6 +365,8 @@ impl PageReader<'_> {
             };
         }
 
+        self.unlisted_keys += blocked_names;
+
         let mut rows: Vec<StoredEntry> = nearest_to_cursor.into_values().collect();
         if !is_backwards(cursor) {
             rows.reverse();
@@ -364,7 +376,7 @@ impl PageReader<'_> {
 
     /// Logs only the first such key of a scan, because there can be many.
     fn count_invalid_key(&mut self, key: &[u8]) {
-        if self.invalid_keys == 0 {
+        if self.unlisted_keys == 0 {
             let key = String::from_utf8_lossy(key);
             tracing::warn!(
                 ?key,
@@ -372,7 +384,7 @@ impl PageReader<'_> {
                  restore the value, or delete the key"
             );
         }
-        self.invalid_keys += 1;
+        self.unlisted_keys += 1;
     }
 
     async fn count_names(&mut self) -> Result<u64, StoreError> {

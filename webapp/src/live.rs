@@ -16,14 +16,15 @@
 //! A restored store can reuse revisions. The client library resumes a watch there as if nothing
 //! had happened, so the feed checks the store each time, and starts a new watch if it was replaced.
 
-use crate::list::read_version;
-use crate::registry::Registry;
+use crate::list::{LATEST_REVISION, read_version};
+use crate::registry::{Registry, primary_key_of_block};
 use axum::body::Bytes;
+use kv_client::internals::RangePages;
 use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
 use kv_names::internals::{BLOCKED, BY_NAME, Entry, StoredEntry};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -112,6 +113,8 @@ struct FeedState {
     start_revision: Option<i64>,
     connection: FeedConnection,
     recent_batches: VecDeque<Arc<NameBatch>>,
+    /// The primary keys of the blocked names, which an undo or an import can still write.
+    blocked: HashSet<Bytes>,
     revisions_since_wake_up: usize,
     /// The newest revision with names at the time of the last wake-up.
     woken_revision: i64,
@@ -182,6 +185,9 @@ impl Names {
                 ..WatchCreateRequest::default()
             })
             .await?;
+        // The watch then repeats the changes that this read has already seen, which does no harm.
+        let blocked = read_blocked(client).await?;
+        self.lock_state().blocked = blocked;
         self.reset_to_revision(watch.created_revision());
         let cluster_id = watch.header().cluster_id;
 
@@ -219,6 +225,13 @@ impl Names {
         self.update_state(|state| {
             for event in events {
                 let Some(kv) = &event.kv else { continue };
+                if kv.key.starts_with(BLOCKED.as_bytes()) {
+                    let key = primary_key_of_block(&kv.key);
+                    match event.r#type() {
+                        EventType::Put => state.blocked.insert(key),
+                        EventType::Delete => state.blocked.remove(&key),
+                    };
+                }
                 // Skip the remaining events of a revision that caused a reset. Listeners see those
                 // changes when they reload the list of names.
                 if state
@@ -231,7 +244,9 @@ impl Names {
                 let is_new_key = event.r#type() == EventType::Put && kv.version == 1;
                 // Decoding fails for a block, and for a value that is not the entry of its key.
                 match StoredEntry::from_primary_kv(kv) {
-                    Some(stored) if is_new_key => state.add(kv.mod_revision, stored.entry),
+                    Some(stored) if is_new_key && !state.blocked.contains(&kv.key) => {
+                        state.add(kv.mod_revision, stored.entry);
+                    }
                     _ => state.reset(kv.mod_revision),
                 }
             }
@@ -290,6 +305,16 @@ impl Names {
     pub(crate) fn try_reserve_listener(&self) -> Option<OwnedSemaphorePermit> {
         self.listener_permits.clone().try_acquire_owned().ok()
     }
+}
+
+/// The primary keys of all blocked names.
+async fn read_blocked(client: &Client) -> Result<HashSet<Bytes>, Error> {
+    let mut blocked = HashSet::new();
+    let mut pages = RangePages::new(client, BLOCKED.as_bytes(), LATEST_REVISION);
+    while let Some(page) = pages.next().await? {
+        blocked.extend(page.kvs.iter().map(|kv| primary_key_of_block(&kv.key)));
+    }
+    Ok(blocked)
 }
 
 /// Whether a watch has resumed on another cluster than the one with `cluster_id`, or on one that

@@ -251,7 +251,7 @@ async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
         newer,
         older,
         total,
-        invalid_keys,
+        unlisted_keys,
         revision,
     } = *page.map_err(Problem::read_failed)?;
 
@@ -267,7 +267,7 @@ async fn try_home(visit: &Visit, uri: &Uri) -> Result<Response, Problem> {
     let link = |cursor: Cursor| visit.link(&format!("/?cursor={}", cursor.encode()));
     // Only the first page has a `total`.
     let is_first_page = total.is_some();
-    let listed_total = total.map(|total| total.saturating_sub(invalid_keys));
+    let listed_total = total.map(|total| total.saturating_sub(unlisted_keys));
     let page = ListPage {
         layout: visit.page_layout(),
         form: RegistrationForm {

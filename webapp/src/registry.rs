@@ -4,6 +4,9 @@
 //! one that is answered gets the entry that won. All reads are linearizable, so they see every
 //! confirmed name.
 //!
+//! **Blocked names.** Blocking a name removes it, but an undo or an import can bring its entry
+//! back. Every read therefore treats a name with a block as not registered.
+//!
 //! **Lost responses.** A transaction whose response was lost may have been executed, or may still
 //! be, so a read that finds nothing proves nothing. The same transaction is therefore sent again
 //! until one attempt is answered. Each attempt writes only if the name is free, and entries are
@@ -12,8 +15,10 @@
 //! an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
 use bytes::Bytes;
-use kv_client::{Client, Code, Error};
-use kv_names::internals::{BY_NAME, BadEntry, Entry, Name, StoredEntry, blocked_key, name_key};
+use kv_client::{Client, Code, Error, prefix_end};
+use kv_names::internals::{
+    BLOCKED, BY_NAME, BadEntry, Entry, Name, StoredEntry, blocked_key, name_key,
+};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -22,6 +27,7 @@ use kv_proto::etcdserverpb::{
     TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -34,6 +40,8 @@ pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a transaction is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Keys per read of the blocked names.
+const BLOCKS_PER_READ: i64 = 1000;
 
 /// How a registration ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -199,7 +207,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub(crate) async fn is_blocked(&self, name: &Name) -> Result<bool, StoreError> {
+    async fn is_blocked(&self, name: &Name) -> Result<bool, StoreError> {
         let request = RangeRequest {
             key: blocked_key(name.display_name()).into(),
             ..RangeRequest::default()
@@ -213,9 +221,39 @@ impl Registry {
             ..RangeRequest::default()
         };
         match self.range(request).await?.kvs.first() {
-            Some(kv) => Ok(Some(StoredEntry::decode(&kv.value)?)),
-            None => Ok(None),
+            Some(kv) if !self.is_blocked(name).await? => Ok(Some(StoredEntry::decode(&kv.value)?)),
+            _ => Ok(None),
         }
+    }
+
+    /// Those of the primary keys in `unchecked` whose names are blocked at `revision`.
+    pub(crate) async fn blocked_among(
+        &self,
+        mut unchecked: BTreeSet<Bytes>,
+        revision: i64,
+    ) -> Result<BTreeSet<Bytes>, StoreError> {
+        let mut blocked = BTreeSet::new();
+        // Blocks sort like the names. Each read starts at the next name, so a long list of blocks
+        // is not read in full.
+        while let Some(first) = unchecked.first() {
+            let request = RangeRequest {
+                key: replace_prefix(first, BY_NAME, BLOCKED),
+                range_end: prefix_end(BLOCKED.as_bytes()),
+                limit: BLOCKS_PER_READ,
+                keys_only: true,
+                revision,
+                ..RangeRequest::default()
+            };
+            let response = self.range(request).await?;
+            let keys = response.kvs.iter().map(|kv| primary_key_of_block(&kv.key));
+            blocked.extend(keys.filter(|key| unchecked.contains(key)));
+
+            let Some(last) = response.kvs.last().filter(|_| response.more) else {
+                break;
+            };
+            unchecked = unchecked.split_off(&key_after(&primary_key_of_block(&last.key)));
+        }
+        Ok(blocked)
     }
 
     /// Reads several keys at one revision, in one request. The result has one item for each key.
@@ -277,6 +315,16 @@ pub(crate) fn key_after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
+/// The primary key of the name that a key under [`BLOCKED`] blocks.
+pub(crate) fn primary_key_of_block(key: &[u8]) -> Bytes {
+    replace_prefix(key, BLOCKED, BY_NAME)
+}
+
+fn replace_prefix(key: &[u8], old: &str, new: &str) -> Bytes {
+    let name = key.strip_prefix(old.as_bytes()).unwrap_or(key);
+    [new.as_bytes(), name].concat().into()
+}
+
 fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
     match op.response {
         Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
@@ -285,7 +333,7 @@ fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
 }
 
 /// The transaction that registers a name: if there is no entry and no block, it writes the entry
-/// and adds it to both indexes; otherwise it reads the existing entry.
+/// and adds it to both indexes; otherwise it reads the existing entry and the block.
 fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
     let key = name_key(name.display_name());
     let value = Bytes::from(submitted.encode());
@@ -300,6 +348,13 @@ fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
             key: key.into(),
             value,
             ..PutRequest::default()
+        }))
+    };
+
+    let get = |key: String| {
+        op(Op::RequestRange(RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
         }))
     };
 
@@ -321,10 +376,7 @@ fn create_if_absent(name: &Name, submitted: &StoredEntry) -> TxnRequest {
             put(position.newest_first_key(), value),
             put(position.oldest_first_key(), Bytes::new()),
         ],
-        failure: vec![op(Op::RequestRange(RangeRequest {
-            key: key.into(),
-            ..RangeRequest::default()
-        }))],
+        failure: vec![get(key), get(blocked_key(name.display_name()))],
     }
 }
 
@@ -341,13 +393,9 @@ fn parse_txn_response(
         });
     }
 
-    let existing = response
-        .responses
-        .into_iter()
-        .next()
-        .and_then(first_key_value);
-    // A comparison has failed. Without an entry, it must be the one for the block.
-    let Some(existing) = existing else {
+    let mut found = response.responses.into_iter().map(first_key_value);
+    let (existing, block) = (found.next().flatten(), found.next().flatten());
+    let (Some(existing), None) = (existing, block) else {
         return Ok(Registration::Blocked);
     };
     Ok(classify_existing_entry(

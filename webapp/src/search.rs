@@ -8,12 +8,14 @@
 //! A comparison key is the normalized form of a name, under which it is stored. A *spelling* is a
 //! beginning of such a key that equals the query apart from accents, such as `josé` for `jose`.
 
+use crate::list::LATEST_REVISION;
 use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
 use kv_client::prefix_end;
 use kv_names::internals::{BY_NAME, Entry, Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
+use std::collections::BTreeSet;
 use unicode_normalization::char::decompose_canonical;
 
 /// How many consecutive code points are tried to find the start of the next read. Trying all of
@@ -43,44 +45,34 @@ pub(crate) async fn search(
     prefix: &Name,
     limit: usize,
 ) -> Result<SearchResults, StoreError> {
+    let exact_key = Bytes::from(name_key(prefix.display_name()));
     let request = RangeRequest {
-        key: name_key(prefix.display_name()).into(),
+        key: exact_key.clone(),
         ..RangeRequest::default()
     };
     let exact_response = registry.range(request).await?;
-    let exact = exact_response
-        .kvs
-        .first()
-        .map(|kv| StoredEntry::decode(&kv.value))
-        .transpose()?;
-    let is_blocked = exact.is_none() && registry.is_blocked(prefix).await?;
 
-    // One match beyond the limit shows whether there are more.
-    let mut search = PrefixSearch::new(prefix.key(), limit + 1);
-    // An empty query would match every name.
-    let mut next_key = if search.folded_query.is_empty() {
-        None
-    } else {
-        Some(Bytes::from(BY_NAME))
-    };
-    while let Some(key) = next_key {
-        let request = RangeRequest {
-            key,
-            range_end: prefix_end(BY_NAME.as_bytes()),
-            limit: i64::try_from(limit + 1).unwrap_or(i64::MAX),
-            ..RangeRequest::default()
-        };
-        let response = registry.range(request).await?;
-        for kv in &response.kvs {
-            search.add_if_matching(kv);
+    // A blocked name rarely has an entry. If one has taken a place among the matches, the search is
+    // repeated without it.
+    let mut blocked = BTreeSet::new();
+    let mut matches = loop {
+        // One match beyond the limit shows whether there are more.
+        let matches = find_matches(registry, prefix, limit + 1, &blocked).await?;
+        let keys = matches
+            .iter()
+            .map(|(_, entry)| Bytes::from(name_key(&entry.name)));
+        let keys = keys.chain([exact_key.clone()]).collect();
+        let found = registry.blocked_among(keys, LATEST_REVISION).await?;
+        let has_blocked_match = found.iter().any(|key| *key != exact_key);
+        blocked.extend(found);
+        if !has_blocked_match {
+            break matches;
         }
-        next_key = match response.kvs.last() {
-            Some(kv) if response.more => Some(search.next_start_key(&kv.key)),
-            _ => None,
-        };
-    }
+    };
 
-    let mut matches = search.matches;
+    let is_blocked = blocked.contains(&exact_key);
+    let exact = exact_response.kvs.first().filter(|_| !is_blocked);
+    let exact = exact.map(|kv| StoredEntry::decode(&kv.value)).transpose()?;
     matches.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
     Ok(SearchResults {
         exact: exact.map(|stored| stored.entry),
@@ -93,6 +85,40 @@ pub(crate) async fn search(
             .collect(),
         revision: exact_response.header.map_or(0, |header| header.revision),
     })
+}
+
+/// Up to `limit` names for each spelling of `prefix`, with their folded keys. `blocked` has the
+/// primary keys to skip.
+async fn find_matches(
+    registry: &Registry,
+    prefix: &Name,
+    limit: usize,
+    blocked: &BTreeSet<Bytes>,
+) -> Result<Vec<(String, Entry)>, StoreError> {
+    let mut search = PrefixSearch::new(prefix.key(), limit);
+    // An empty query would match every name.
+    let mut next_key = if search.folded_query.is_empty() {
+        None
+    } else {
+        Some(Bytes::from(BY_NAME))
+    };
+    while let Some(key) = next_key {
+        let request = RangeRequest {
+            key,
+            range_end: prefix_end(BY_NAME.as_bytes()),
+            limit: i64::try_from(limit).unwrap_or(i64::MAX),
+            ..RangeRequest::default()
+        };
+        let response = registry.range(request).await?;
+        for kv in &response.kvs {
+            search.add_if_matching(kv, blocked.contains(&kv.key));
+        }
+        next_key = match response.kvs.last() {
+            Some(kv) if response.more => Some(search.next_start_key(&kv.key)),
+            _ => None,
+        };
+    }
+    Ok(search.matches)
 }
 
 struct PrefixSearch<'a> {
@@ -122,8 +148,8 @@ impl<'a> PrefixSearch<'a> {
         }
     }
 
-    /// Keeps an entry if it matches. Keys must arrive in order.
-    fn add_if_matching(&mut self, kv: &KeyValue) {
+    /// Keeps an entry if it matches, unless its name is blocked. Keys must arrive in order.
+    fn add_if_matching(&mut self, kv: &KeyValue, is_blocked: bool) {
         let Some(key) = strip_key_prefix(&kv.key) else {
             return;
         };
@@ -138,6 +164,7 @@ impl<'a> PrefixSearch<'a> {
 
         // The exact match is reported separately.
         if key != self.query
+            && !is_blocked
             && self.current_spelling_matches < self.limit_per_spelling
             && let Some(stored) = StoredEntry::from_primary_kv(kv)
         {

@@ -39,7 +39,7 @@ pub enum Fault {
     LoseRequest,
     /// The caller gets a timeout error, and the request waits for [`FakeStore::commit_delayed`].
     Delay,
-    /// The request is lost, and another client stores this value under the compared keys.
+    /// The request is lost, and another client stores this value under the first compared key.
     ConcurrentWrite(Vec<u8>),
     /// The call signals `started`, and continues after `resume`.
     Wait {
@@ -447,7 +447,7 @@ impl Kv for KvService {
                 let mut state = self.state();
                 state.revision += 1;
                 let revision = state.revision;
-                for compare in request.compare {
+                if let Some(compare) = request.compare.first() {
                     state
                         .keys
                         .insert(compare.key.to_vec(), (value.clone(), revision));

@@ -2,13 +2,12 @@
 //! transaction.
 
 use kv_names::internals::{blocked_key, name_key};
-use kv_process::errln;
 use kv_process::internals::{escape_controls, escape_json_controls};
 use serde_json::json;
 
 use super::{
     changes::{ABSENT, Change, ChangeWriter},
-    mention_similar_name, read_key,
+    describe_similar_name, read_key,
     remove::removal_of,
 };
 use crate::{
@@ -19,11 +18,10 @@ use crate::{
 };
 
 impl Session {
-    pub(super) async fn block_name(&self, name: &str) -> CommandResult {
-        if name.contains('*') {
-            errln!("note: a block is not a pattern, so * is an ordinary character");
+    pub(super) async fn block_name(&self, name: &str, is_exact: bool) -> CommandResult {
+        if !is_exact {
+            self.refuse_unintended_block(name).await?;
         }
-        mention_similar_name(&self.client, name).await?;
 
         let mut writer = ChangeWriter::new(self)?;
         let key = name_key(name);
@@ -47,6 +45,23 @@ impl Session {
             self.print_block(name, "removed and blocked", &writer)
         } else {
             self.print_block(name, "blocked", &writer)
+        }
+    }
+
+    /// Fails if the user evidently means other names than this one, which would stay listed.
+    async fn refuse_unintended_block(&self, name: &str) -> Result<(), Failure> {
+        let doubt = if name.contains('*') {
+            Some("a block is not a pattern, so * is an ordinary character".to_owned())
+        } else {
+            describe_similar_name(&self.client, name).await?
+        };
+
+        match doubt {
+            Some(doubt) if read_key(&self.client, &name_key(name)).await?.is_none() => {
+                let hint = "nothing was changed; --exact blocks the name as it is typed";
+                Err(Failure::new(Exit::Other, doubt, hint))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -5,12 +5,10 @@ use std::{borrow::Cow, collections::BTreeMap, io::IsTerminal};
 
 use csv::{QuoteStyle, WriterBuilder};
 use kv_client::internals::RangePages;
-use kv_names::internals::{BLOCKED, Entry, name_key, rfc3339};
-use kv_process::errln;
+use kv_names::internals::{BLOCKED, Entry, rfc3339};
 use kv_process::internals::{escape_controls, escape_json_controls};
 use serde_json::{Value, json};
 
-use super::leftovers::read_keys;
 use super::selection::{NameScan, Selection};
 use crate::{
     commands::{CommandResult, Session},
@@ -60,6 +58,7 @@ impl Session {
         }
 
         let scan = NameScan::new(&self.client, &args.selection, CURRENT_REVISION)?;
+        let scan = scan.without_blocked(&self.client).await?;
         match args.newest {
             Some(count) => print_newest(scan, count as usize, printer).await,
             None => print_all(scan, printer).await,
@@ -68,6 +67,7 @@ impl Session {
 
     pub(super) async fn export_names(&self, args: &ExportArgs) -> CommandResult {
         let scan = NameScan::new(&self.client, &args.selection, CURRENT_REVISION)?;
+        let scan = scan.without_blocked(&self.client).await?;
         let format = Format::Csv { has_bom: args.bom };
         print_all(scan, Printer::new(self.write_out, format)).await
     }
@@ -76,27 +76,13 @@ impl Session {
         let mut pages = RangePages::new(&self.client, BLOCKED.as_bytes(), CURRENT_REVISION);
         while let Some(page) = pages.next().await? {
             let names = page.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value));
-            let names: Vec<_> = names.collect();
-            let records = names.iter().map(|name| match printer.format {
+            let records = names.map(|name| match printer.format {
                 Format::Json => json_record(&json!({ "name": name })),
                 Format::Lines | Format::Csv { .. } => format!("{}\n", escape_controls(name)),
             });
             printer.print_records(records.collect())?;
-            self.warn_if_registered(&names).await?;
         }
         printer.finish()
-    }
-
-    /// A block stops only registrations. An undo or an import can still restore a blocked name.
-    async fn warn_if_registered(&self, blocked: &[Cow<'_, str>]) -> Result<(), Failure> {
-        let keys: Vec<String> = blocked.iter().map(|name| name_key(name)).collect();
-        let primaries = read_keys(&self.client, &keys).await?;
-
-        for (name, _) in blocked.iter().zip(primaries).filter(|(_, kv)| kv.is_some()) {
-            let name = escape_controls(name);
-            errln!("warning: “{name}” is registered all the same; block it again to remove it");
-        }
-        Ok(())
     }
 }
 

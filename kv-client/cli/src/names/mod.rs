@@ -13,7 +13,6 @@ mod selection;
 use clap::Subcommand;
 use kv_client::Client;
 use kv_names::internals::{Name, comparison_key, name_key};
-use kv_process::{errln, internals::escape_controls};
 use kv_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use self::{
@@ -44,6 +43,9 @@ pub(crate) enum NamesCommand {
         /// The name, in any case; after -- if it begins with a dash
         #[arg(required = true)]
         name: Vec<String>,
+        /// Block this very name, although it contains * or resembles a registered one
+        #[arg(long)]
+        exact: bool,
     },
     /// Allow a blocked name again
     Unblock {
@@ -61,7 +63,9 @@ impl Session {
             NamesCommand::List(args) => Box::pin(self.list_names(args)).await,
             NamesCommand::Export(args) => Box::pin(self.export_names(args)).await,
             NamesCommand::Remove(args) => Box::pin(self.remove_names(args)).await,
-            NamesCommand::Block { name } => Box::pin(self.block_name(&typed_name(name)?)).await,
+            NamesCommand::Block { name, exact } => {
+                Box::pin(self.block_name(&typed_name(name)?, *exact)).await
+            }
             NamesCommand::Unblock { name } => Box::pin(self.unblock_name(&typed_name(name)?)).await,
         }
     }
@@ -80,16 +84,18 @@ fn typed_name(words: &[String]) -> Result<String, Failure> {
     Ok(name)
 }
 
-/// Names a registered name that differs only in its apostrophes, which look alike in a terminal.
-async fn mention_similar_name(client: &Client, name: &str) -> Result<(), Failure> {
+/// Describes a registered name that differs only in its apostrophes, which look alike in a
+/// terminal.
+async fn describe_similar_name(client: &Client, name: &str) -> Result<Option<String>, Failure> {
     for apostrophe in APOSTROPHES {
         let variant = name.replace(APOSTROPHES, apostrophe.encode_utf8(&mut [0; 4]));
         if variant != name && read_key(client, &name_key(&variant)).await?.is_some() {
-            let variant = escape_controls(variant);
-            errln!("note: “{variant}” is registered, which has another kind of apostrophe");
+            return Ok(Some(format!(
+                "“{variant}” is registered, which has another kind of apostrophe"
+            )));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 async fn read_key(client: &Client, key: &str) -> Result<Option<KeyValue>, Failure> {

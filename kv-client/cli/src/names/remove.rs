@@ -1,15 +1,17 @@
 //! `names remove`: deletes all keys of each name together, and then cleans up the indexes.
 
 use kv_names::internals::{Entry, StoredEntry, name_key};
-use kv_process::{errln, internals::escape_json_controls, words::count};
+use kv_process::internals::{escape_controls, escape_json_controls};
+use kv_process::{errln, words::count};
 use kv_proto::mvccpb::KeyValue;
 use serde_json::json;
 
 use super::{
     changes::{Change, ChangeWriter},
+    describe_similar_name,
     leftovers::{self, Cleanup},
     list::format_line,
-    mention_similar_name, read_key,
+    read_key,
     selection::{NameScan, Selection},
     typed_name,
 };
@@ -130,7 +132,9 @@ impl Session {
     async fn remove_one(&self, name: &str, is_dry_run: bool) -> Result<Report, Failure> {
         let mut report = Report::default();
         let Some(primary) = read_key(&self.client, &name_key(name)).await? else {
-            mention_similar_name(&self.client, name).await?;
+            if let Some(similar) = describe_similar_name(&self.client, name).await? {
+                errln!("note: {}", escape_controls(similar));
+            }
             return Ok(report);
         };
         let entry = StoredEntry::decode(&primary.value).map(|stored| stored.entry);

@@ -1,10 +1,12 @@
 //! Selects names by their time and by a pattern, and reads them a page at a time.
 
+use std::collections::HashSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use indicatif::ProgressBar;
 use kv_client::{Client, internals::RangePages};
-use kv_names::internals::{BY_NAME, StoredEntry, comparison_key};
+use kv_names::internals::{BLOCKED, BY_NAME, StoredEntry, comparison_key};
 use kv_process::{errln, time, words::count};
 use wildmatch::WildMatchPattern;
 
@@ -81,6 +83,8 @@ pub(super) struct NameScan<'a> {
     selection: &'a Selection,
     pages: RangePages<'a>,
     progress: ProgressBar,
+    /// The comparison keys of the names to skip.
+    hidden: HashSet<Bytes>,
     /// The revision that is read. Known after the first page.
     pub(super) revision: i64,
     /// The number of all names, selected or not. Known after the last page.
@@ -105,10 +109,21 @@ impl<'a> NameScan<'a> {
             selection,
             pages: RangePages::new(client, BY_NAME.as_bytes(), revision),
             progress: ProgressBar::hidden(),
+            hidden: HashSet::new(),
             revision,
             total: 0,
             unreadable: 0,
         })
+    }
+
+    /// Skips blocked names, as the web app does. An undo or an import can restore their entries.
+    pub(super) async fn without_blocked(mut self, client: &Client) -> Result<Self, Failure> {
+        let mut pages = RangePages::new(client, BLOCKED.as_bytes(), self.revision);
+        while let Some(page) = pages.next().await? {
+            let keys = page.kvs.iter().map(|kv| kv.key.slice(BLOCKED.len()..));
+            self.hidden.extend(keys);
+        }
+        Ok(self)
     }
 
     /// Shows a progress bar in a terminal.
@@ -140,7 +155,7 @@ impl<'a> NameScan<'a> {
                 continue;
             };
             let key = String::from_utf8_lossy(&kv.key[BY_NAME.len()..]);
-            if self.selection.contains(&key, &stored) {
+            if self.selection.contains(&key, &stored) && !self.hidden.contains(key.as_bytes()) {
                 let mod_revision = kv.mod_revision;
                 names.push(Registered {
                     stored,
