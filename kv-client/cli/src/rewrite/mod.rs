@@ -18,11 +18,11 @@ use kv_proto::{
     rewrite::{Change, Data, Report},
 };
 
+pub(crate) use self::{args::RewriteCommand, parts::key_progress_bar};
 use self::{
     args::{ConsentFlags, RevertArgs},
     job::{ConflictPolicy, RewriteJob},
 };
-pub(crate) use self::{args::RewriteCommand, parts::key_progress_bar};
 use crate::{
     commands::{CommandResult, Session},
     exit::{Exit, Failure},
