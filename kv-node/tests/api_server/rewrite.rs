@@ -423,6 +423,21 @@ async fn writes_reject_unsupported_conditions_and_dry_runs() {
 }
 
 #[tokio::test]
+async fn revert_to_a_time_before_the_first_write_is_rejected() {
+    let server = TestServer::start().await;
+    put(&server, "app/a", "1").await;
+
+    let response = post_without_body(&server, "revert?prefix=app/&to=10d".to_owned()).await;
+    let rejection = expect_rejection(&response);
+    assert!(rejection.contains("before the first write"), "{rejection}");
+    assert_eq!(list_app_keys(&server).await, ["app/a=1"]);
+
+    expect_revision(&post_without_body(&server, "revert?prefix=app/&to=1".to_owned()).await);
+    assert!(list_app_keys(&server).await.is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn future_revisions_return_descriptive_errors() {
     let server = TestServer::start().await;
     // The number is a Unix time without its `@`, so it is taken for a revision.

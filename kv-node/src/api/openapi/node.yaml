@@ -415,7 +415,7 @@ paths:
         - name: to
           in: query
           required: true
-          description: The revision or time to restore.
+          description: The revision or time to restore. A time before the first write is rejected, because the revert would only delete keys.
           schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
           example: 2
         - {$ref: "#/components/parameters/dry_run"}

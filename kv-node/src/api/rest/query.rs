@@ -191,6 +191,11 @@ impl Query {
         Ok(())
     }
 
+    /// Whether the query has a time instead of a revision.
+    pub(super) fn has_time(&self) -> bool {
+        self.time.is_some()
+    }
+
     /// If the query has a time, sets `rev` to the revision that was current then. If it has a
     /// revision, checks that the number is not a Unix timestamp given by mistake.
     pub(super) async fn resolve_revision(mut self, session: &Session) -> Result<Query, Problem> {

@@ -101,8 +101,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
         let query = Query::parse(&head.uri, UNDO_PARAMETERS)?;
         undo(session, query.resolve_revision(session).await?).await
     } else {
-        let query = Query::parse(&head.uri, REVERT_PARAMETERS)?;
-        revert(session, query.resolve_revision(session).await?).await
+        revert(session, Query::parse(&head.uri, REVERT_PARAMETERS)?).await
     }
 }
 
@@ -255,6 +254,14 @@ async fn undo_next_part(
 }
 
 async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
+    let has_time = query.has_time();
+    let query = query.resolve_revision(session).await?;
+    if has_time && query.rev == Some(kv_core::State::FIRST_REVISION) {
+        return Err(bad_query(
+            "that time is before the first write, when the store was empty: check it, or pass to=1 to delete the keys",
+        ));
+    }
+
     let key_or_prefix = query.key.clone().xor(query.prefix.clone());
     let keys = KeySelector {
         text: key_or_prefix.ok_or_else(|| bad_query("the query needs either key or prefix"))?,
