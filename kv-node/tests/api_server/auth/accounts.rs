@@ -448,7 +448,10 @@ async fn no_change_locks_out_the_last_administrator() {
     let mut auth = server.auth();
     let assert_lockout = |(code, message): (Code, String)| {
         assert_eq!(code, Code::FailedPrecondition);
-        assert!(message.contains("no administrator"), "{message}");
+        assert_eq!(
+            message,
+            "quorate: no administrator could log in afterwards: first add a user with a password and the role root, or start the nodes with --client-cert-auth"
+        );
     };
     let add_admin = async |name, password| {
         let mut auth = server.auth();
