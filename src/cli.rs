@@ -150,7 +150,7 @@ pub(crate) fn is_etcdctl() -> bool {
 }
 
 /// Whether this program was called through a link named `etcd`.
-pub(crate) fn is_etcd() -> bool {
+fn is_etcd() -> bool {
     is_invoked_as(&arguments_with_implied_command(), ETCD)
 }
 
@@ -412,7 +412,9 @@ fn refuse_ignored_settings(matches: &clap::ArgMatches) -> Result<(), clap::Error
     if COMMANDS_WITH_CLIENT_FLAGS.contains(&name) {
         kv_cli::internals::refuse_ignored_settings(running, matches)?;
     }
-    variables::refuse_misspelled_variables(&root, running, matches)
+    // etcd starts despite unknown variables, and setups that run it may rely on that.
+    let checks_etcd_variables = name == NODE && !is_etcd();
+    variables::refuse_misspelled_variables(&root, running, matches, checks_etcd_variables)
         .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))
 }
 

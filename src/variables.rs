@@ -8,8 +8,6 @@ use kv_node::cli::like_etcd;
 use kv_process::settings::{ValueError, variable_names as names_in_environment};
 use kv_process::{child::EXIT_WITH_PARENT, settings};
 
-use crate::cli::{NODE, is_etcd};
-
 /// Our variables that belong to no flag. The last one is for the build, whose environment
 /// `cargo run` passes on.
 const VARIABLES_WITHOUT_FLAG: [&str; 4] = [
@@ -57,6 +55,7 @@ pub(crate) fn unknown_variables_warning(
 }
 
 /// Checks the variables of the `running` subcommand, if it is a server. It has parsed `matches`.
+/// `checks_etcd_variables` includes the `ETCD_…` variables of a node.
 ///
 /// # Errors
 /// If one is a misspelling of a setting that selects the cluster or protects it.
@@ -64,6 +63,7 @@ pub(crate) fn refuse_misspelled_variables(
     root: &Command,
     running: &Command,
     matches: &ArgMatches,
+    checks_etcd_variables: bool,
 ) -> Result<(), ValueError> {
     if !is_server(running) {
         return Ok(());
@@ -74,11 +74,10 @@ pub(crate) fn refuse_misspelled_variables(
     let mut known = flag_variables(running);
     known.extend(root.get_subcommands().flat_map(flag_variables));
 
-    if running.get_name() == NODE {
+    if checks_etcd_variables {
         let supported = like_etcd::variables(running);
         let names = names_in_environment("ETCD_").into_iter();
-        // etcd starts despite unknown variables, and setups that run it may rely on that.
-        unknown.extend(names.filter(|name| !supported.contains(name) && !is_etcd()));
+        unknown.extend(names.filter(|name| !supported.contains(name)));
         known.extend(supported);
     }
     settings::refuse_misspelled(running, matches, &unknown, &known)

@@ -28,7 +28,7 @@ impl Exclusion {
              --initial-cluster, and use a new data directory. To admit the node, run \
              `quorate member add {} --peer-urls {}`, and start it again",
             shell_quote(&newcomer.name),
-            shell_quote(&newcomer.peer_urls.join(",")),
+            shell_quote(newcomer.peer_urls.join(",")),
         )
     }
 }
