@@ -13,7 +13,7 @@ use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
 use kv_client::prefix_end;
 use kv_names::internals::{BY_NAME, Entry, Name, StoredEntry, name_key};
-use kv_proto::etcdserverpb::RangeRequest;
+use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeSet;
 use unicode_normalization::char::decompose_canonical;
@@ -46,19 +46,15 @@ pub(crate) async fn search(
     limit: usize,
 ) -> Result<SearchResults, StoreError> {
     let exact_key = Bytes::from(name_key(prefix.display_name()));
-    let request = RangeRequest {
-        key: exact_key.clone(),
-        ..RangeRequest::default()
-    };
-    let exact_response = registry.range(request).await?;
 
     // A blocked name rarely has an entry. If one has taken a place among the matches, the search is
     // repeated without it.
     let mut blocked = BTreeSet::new();
-    let mut matches = loop {
+    let mut scan = loop {
         // One match beyond the limit shows whether there are more.
-        let matches = find_matches(registry, prefix, limit + 1, &blocked).await?;
-        let keys = matches
+        let scan = find_matches(registry, prefix, limit + 1, &blocked).await?;
+        let keys = scan
+            .matches
             .iter()
             .map(|(_, entry)| Bytes::from(name_key(&entry.name)));
         let keys = keys.chain([exact_key.clone()]).collect();
@@ -66,13 +62,25 @@ pub(crate) async fn search(
         let has_blocked_match = found.iter().any(|key| *key != exact_key);
         blocked.extend(found);
         if !has_blocked_match {
-            break matches;
+            break scan;
         }
     };
 
+    // The scan has usually passed the exact key, which saves a read.
+    if scan.exact.is_none() {
+        let request = RangeRequest {
+            key: exact_key.clone(),
+            ..RangeRequest::default()
+        };
+        let mut response = registry.range(request).await?;
+        scan.note_revision(&response);
+        scan.exact = response.kvs.pop();
+    }
+
     let is_blocked = blocked.contains(&exact_key);
-    let exact = exact_response.kvs.first().filter(|_| !is_blocked);
+    let exact = scan.exact.filter(|_| !is_blocked);
     let exact = exact.map(|kv| StoredEntry::decode(&kv.value)).transpose()?;
+    let mut matches = scan.matches;
     matches.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
     Ok(SearchResults {
         exact: exact.map(|stored| stored.entry),
@@ -83,18 +91,17 @@ pub(crate) async fn search(
             .take(limit)
             .map(|(_, entry)| entry)
             .collect(),
-        revision: exact_response.header.map_or(0, |header| header.revision),
+        revision: scan.revision.unwrap_or(0),
     })
 }
 
-/// Up to `limit` names for each spelling of `prefix`, with their folded keys. `blocked` has the
-/// primary keys to skip.
-async fn find_matches(
+/// Finds up to `limit` names for each spelling of `prefix`. `blocked` has the primary keys to skip.
+async fn find_matches<'a>(
     registry: &Registry,
-    prefix: &Name,
+    prefix: &'a Name,
     limit: usize,
     blocked: &BTreeSet<Bytes>,
-) -> Result<Vec<(String, Entry)>, StoreError> {
+) -> Result<PrefixSearch<'a>, StoreError> {
     let mut search = PrefixSearch::new(prefix.key(), limit);
     // An empty query would match every name.
     let mut next_key = if search.folded_query.is_empty() {
@@ -110,6 +117,7 @@ async fn find_matches(
             ..RangeRequest::default()
         };
         let response = registry.range(request).await?;
+        search.note_revision(&response);
         for kv in &response.kvs {
             search.add_if_matching(kv, blocked.contains(&kv.key));
         }
@@ -118,7 +126,7 @@ async fn find_matches(
             _ => None,
         };
     }
-    Ok(search.matches)
+    Ok(search)
 }
 
 struct PrefixSearch<'a> {
@@ -134,6 +142,10 @@ struct PrefixSearch<'a> {
     current_spelling_matches: usize,
     /// The names, with their folded keys.
     matches: Vec<(String, Entry)>,
+    /// The name that equals the query. It is not among the matches.
+    exact: Option<KeyValue>,
+    /// The revision of the first read.
+    revision: Option<i64>,
 }
 
 impl<'a> PrefixSearch<'a> {
@@ -145,7 +157,14 @@ impl<'a> PrefixSearch<'a> {
             current_spelling: String::new(),
             current_spelling_matches: 0,
             matches: Vec::new(),
+            exact: None,
+            revision: None,
         }
+    }
+
+    fn note_revision(&mut self, response: &RangeResponse) {
+        let revision = response.header.as_ref().map(|header| header.revision);
+        self.revision = self.revision.or(revision);
     }
 
     /// Keeps an entry if it matches, unless its name is blocked. Keys must arrive in order.
@@ -162,9 +181,9 @@ impl<'a> PrefixSearch<'a> {
             self.current_spelling_matches = 0;
         }
 
-        // The exact match is reported separately.
-        if key != self.query
-            && !is_blocked
+        if key == self.query {
+            self.exact = Some(kv.clone());
+        } else if !is_blocked
             && self.current_spelling_matches < self.limit_per_spelling
             && let Some(stored) = StoredEntry::from_primary_kv(kv)
         {
