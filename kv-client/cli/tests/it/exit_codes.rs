@@ -382,7 +382,10 @@ async fn a_transaction_with_an_unconfirmed_range_is_not_sent() {
         assert_eq!(exit_code(&endpoint, &["txn"], &script).await, 2, "{rest}");
     }
     assert_eq!(server.request_count(), 0);
-    assert_eq!(exit_code(&endpoint, &["txn"], confirmed).await, 0);
+
+    // This server answers every transaction with a false comparison.
+    assert_eq!(exit_code(&endpoint, &["txn"], confirmed).await, 4);
+    assert_eq!(server.request_count(), 1);
 }
 
 #[tokio::test]
