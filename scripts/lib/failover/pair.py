@@ -179,7 +179,7 @@ class ClusterPair:
 
     def verify_archive(self) -> CommandResult:
         return self.commands.run(
-            "archive", "verify", self.archive_url, "--against-cluster", *self.primary.client_flags()
+            "archive", "verify", self.archive_url, *self.primary.client_flags()
         )
 
     def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:

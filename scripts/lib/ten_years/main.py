@@ -144,7 +144,7 @@ class Drill:
             sample |= self._inject_faults()
 
         self._load.check_and_remove_names()
-        self._system.run("archive", "verify", self._archive_url(), "--against-cluster")
+        self._system.run("archive", "verify", self._archive_url())
         if (len(self.samples) + 1) % MONTHS_PER_CERTIFICATE == 0:
             self._system.renew_certificates()
         return sample
