@@ -1,6 +1,6 @@
 //! Decides whether a node that no client has added may join. No I/O.
 //!
-//! These rules stop accidents, such as a test node with copied settings. They do not stop an
+//! These rules stop accidents, such as a test node with an outdated --join. They do not stop an
 //! intruder, who can claim any token on a peer port that requires no certificate.
 //!
 //! The cluster's token and its way of finding members are derived from what the members have

@@ -443,7 +443,7 @@ impl<'a> Replicator<'a> {
         let lacks_stored_position =
             || self.leader.node.cluster_config().copied_position.is_none() && !self.is_empty();
         if has_data || lacks_stored_position() {
-            self.leader.store_source_position(source).await?;
+            self.leader.record_source(source).await?;
         }
         // The stream has every revision, so none of them counts as compacted.
         let compacted_revision = 0;
@@ -552,7 +552,7 @@ impl<'a> Replicator<'a> {
         }
 
         self.adopt_lineage(node.role(), lineage.as_ref()).await?;
-        self.leader.store_source_position(source.as_ref()).await?;
+        self.leader.record_source(source.as_ref()).await?;
         seed::copy_backup(
             self.leader,
             expected.cluster_id,
