@@ -56,9 +56,10 @@ fn essential_words(stem: &str) -> String {
     stem.to_ascii_uppercase()
         .split(['_', '-'])
         .map(|word| match word {
-            "CLIENT" | "FILE" | "PATH" | "SSL" | "TLS" | "TRUSTED" | "URL" | "URLS" => "",
+            "CLIENT" | "FILE" | "PATH" | "SSL" | "TLS" | "TO" | "TRUSTED" | "URL" | "URLS" => "",
             "CA" => "CACERT",
             "CERTIFICATE" => "CERT",
+            "DIRECTORY" => "DIR",
             "USERNAME" => "USER",
             word => word,
         })
@@ -93,6 +94,7 @@ mod tests {
             "QUORATE_NAME",
             "QUORATE_DATA_DIR",
             "QUORATE_CORS",
+            "QUORATE_ENCRYPT_TO",
             "QUORATE_CERT_FILE",
             "QUORATE_TRUSTED_CA_FILE",
             "ETCD_NAME",
@@ -106,6 +108,8 @@ mod tests {
             ("QUORATE_TRUSTED_CA", Some("QUORATE_TRUSTED_CA_FILE")),
             ("QUORATE_CACERT", Some("QUORATE_TRUSTED_CA_FILE")),
             ("QUORATE_CA_CERT_FILE", Some("QUORATE_TRUSTED_CA_FILE")),
+            ("QUORATE_DATA_DIRECTORY", Some("QUORATE_DATA_DIR")),
+            ("QUORATE_ENCRYPT", Some("QUORATE_ENCRYPT_TO")),
             ("QUORATE_CA_DIR", None),
             ("QUORATE_PORT", None),
         ] {
