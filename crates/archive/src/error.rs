@@ -41,7 +41,7 @@ pub enum ArchiveError {
     )]
     Foreign,
     /// The directory of a `file://` archive, or of one of its timelines, is missing.
-    #[error("the directory {} does not exist: mount its file system, or create it for a new archive", .0.display())]
+    #[error("the directory {} does not exist: mount its file system, or create it if this cluster has never archived there", .0.display())]
     NoDirectory(PathBuf),
     /// The directory of a `file://` archive is empty, although the cluster has written to it.
     #[error(

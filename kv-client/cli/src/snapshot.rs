@@ -34,21 +34,23 @@ pub(super) use save::{download, save_silently};
     reason = "programs construct it, and there is only one"
 )]
 pub enum SnapshotCommand {
-    /// Save a complete backup from the first endpoint that is up to date, and check it
+    /// Save a complete backup from an endpoint that is up to date, and check it
     Save {
         /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced
         /// once the backup is complete. At a URL, it is encrypted if the cluster has --encrypt-to
         file: PathBuf,
-        /// Save what the first endpoint has, even if it lacks a quorum or belongs to a standby; the
-        /// latest writes may be missing
+        /// Save what the most advanced endpoint has, even if it lacks a quorum or belongs to a
+        /// standby; the latest writes may be missing
         #[arg(long)]
         allow_stale: bool,
     },
     /// Check a backup and print what it contains; fails if it is damaged or partial
     Status {
-        /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted for
-        /// the key in $QUORATE_IDENTITY
+        /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted
         file: PathBuf,
+        /// File with the private key, if the backup is encrypted
+        #[arg(long, env = "QUORATE_IDENTITY", value_name = "FILE")]
+        identity: Option<PathBuf>,
     },
     /// Create a data directory from which a new cluster starts
     #[command(after_help = RESTORE_HELP)]
@@ -89,7 +91,9 @@ pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResu
     };
     match command {
         SnapshotCommand::Save { file, allow_stale } => save::run(global, file, *allow_stale).await,
-        SnapshotCommand::Status { file } => status::run(global, file).await,
+        SnapshotCommand::Status { file, identity } => {
+            status::run(global, file, identity.as_deref()).await
+        }
         SnapshotCommand::Restore(args) => restore::run(args).await,
     }
 }

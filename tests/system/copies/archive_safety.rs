@@ -182,7 +182,8 @@ async fn a_member_without_a_quorum_is_backed_up_only_on_request() {
     );
     assert!(fs::read(&file).unwrap() == earlier_backup);
 
-    save(&urls[leader], &["--allow-stale"]).assert_success();
+    let endpoints = format!("{},{}", urls[first_follower], urls[leader]);
+    save(&endpoints, &["--allow-stale"]).assert_success();
     assert!(fs::read(&file).unwrap() != earlier_backup);
 }
 
@@ -211,6 +212,27 @@ async fn a_backup_at_a_url_is_encrypted_to_the_keys_of_the_cluster() {
     let restore = format!("snapshot restore {url} --data-dir {}", env.path("new"));
     env.assert_fails(&restore, &["encrypted"]);
     env.run(&format!("{restore} --identity {identity}"));
+    env.run(&format!("snapshot status {url} --identity {identity}"));
+
+    // A standby that lacks --encrypt-to must not expose the same data, whatever it follows.
+    let sources = [
+        site.endpoints(),
+        format!("{} --standby-identity={identity}", env.url("archive")),
+    ];
+    let revision = site.write_keys("later/", 1).await;
+    for (name, source) in ["west", "south"].into_iter().zip(sources) {
+        let backup_dir = env.path(&format!("{name}-backups"));
+        fs::create_dir(&backup_dir).unwrap();
+        let mut standby = env.prepare_site(name, NODE_COUNT);
+        let flags = format!("--standby-of={source} --backup-dir={backup_dir}");
+        standby.start(&flags).await;
+        standby.wait_for_standby_state("following", revision).await;
+
+        let save = format!("snapshot save {} --allow-stale", env.url("plain.db"));
+        env.assert_fails(&standby.with_endpoints(&save), &["--encrypt-to"]);
+        assert!(!fs::exists(env.path("plain.db")).unwrap());
+        assert_eq!(fs::read_dir(&backup_dir).unwrap().count(), 0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -159,12 +159,6 @@ async fn trace_setting_variables(node: &Node) -> Entries {
 /// Other variables that are detected by the error message that an invalid value causes.
 async fn validated_variables(node: &Node) -> Entries {
     const INVALID: &str = "an-invalid-value";
-    // The header of an age file makes `snapshot status` look for the key in `QUORATE_IDENTITY`.
-    fs::write(
-        node.dir().join("encrypted"),
-        "age-encryption.org/v1\n-> X25519 recipient\n",
-    )
-    .unwrap();
     let node_args = format!(
         "--data-dir limited --listen-client-urls http://{} --listen-peer-urls http://{}",
         free_address(),
@@ -173,22 +167,12 @@ async fn validated_variables(node: &Node) -> Entries {
     let tls_args = format!("a --endpoints https://{}", node.server.address);
 
     let mut entries = Entries::new();
-    for (name, command, arguments, expected_error) in [
-        (
-            "QUORATE_IDENTITY",
-            "snapshot status",
-            "encrypted",
-            "No such file",
-        ),
-        ("QUORATE_READ_MEMORY_BYTES", "node", &node_args, INVALID),
-        ("SSL_CERT_FILE", "get", &tls_args, INVALID),
+    for (name, command, arguments) in [
+        ("QUORATE_READ_MEMORY_BYTES", "node", &node_args),
+        ("SSL_CERT_FILE", "get", &tls_args),
     ] {
         let invocation = node.command(&format!("{command} {arguments}"));
-        if invocation
-            .env(name, INVALID)
-            .stderr_contains(expected_error)
-            .await
-        {
+        if invocation.env(name, INVALID).stderr_contains(INVALID).await {
             entries.insert(format!("{name} is read by {command}"));
         }
     }

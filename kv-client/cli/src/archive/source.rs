@@ -44,7 +44,7 @@ impl From<ArchiveError> for Failure {
             ),
             ArchiveError::Key(_) => (
                 Exit::Other,
-                "specify the key file from age-keygen in QUORATE_IDENTITY, or with --identity if the command has that flag",
+                "specify the key file from age-keygen with --identity, or in QUORATE_IDENTITY",
             ),
             ArchiveError::NoPoint(_) | ArchiveError::Damaged { .. } => {
                 (Exit::Other, "`archive list URL` shows what can be restored")

@@ -24,9 +24,9 @@ use crate::{
 
 pub(super) async fn run(global: &Global, file: &Path, allow_stale: bool) -> CommandResult {
     let endpoint = if allow_stale {
-        BackupEndpoint::first(global)?
+        BackupEndpoint::most_advanced(global).await?
     } else {
-        BackupEndpoint::first_up_to_date(global).await?
+        BackupEndpoint::up_to_date(global).await?
     };
     let checked = match remote::as_url(file) {
         Some(url) => save_to_url(&endpoint, url).await?,
@@ -63,7 +63,7 @@ pub(super) async fn run(global: &Global, file: &Path, allow_stale: bool) -> Comm
 /// Saves and checks a backup without printing anything, for the interactive command
 /// `quorate top`. Returns its size in bytes.
 pub(crate) async fn save_silently(global: &Global, file: &Path) -> Result<u64, Failure> {
-    let endpoint = BackupEndpoint::first_up_to_date(global).await?;
+    let endpoint = BackupEndpoint::up_to_date(global).await?;
     let checked = save_to_file(&endpoint, file, |_| ProgressBar::hidden()).await?;
     Ok(checked.bytes)
 }

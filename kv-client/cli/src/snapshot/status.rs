@@ -40,12 +40,9 @@ pub(super) struct CheckedBackup {
     pub(super) origin: BackupOrigin,
 }
 
-pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
+pub(super) async fn run(global: &Global, file: &Path, identity: Option<&Path>) -> CommandResult {
     let read_flags = ReadFlags {
-        // The file with the private key that decrypts the backup.
-        identity: std::env::var_os("QUORATE_IDENTITY")
-            .filter(|file| !file.is_empty())
-            .map(Into::into),
+        identity: identity.map(Into::into),
         timeline: None,
     };
     let Some(decoded) = open_decoded_backup(file, &read_flags).await? else {
