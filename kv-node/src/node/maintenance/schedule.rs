@@ -38,8 +38,7 @@ use tokio::{
 use self::files::{BackupDir, BackupPoint, IndexEntry, SavedBackup};
 use super::backup;
 use crate::node::{
-    archiver::{empty_cluster::is_new_and_empty, policy::lacks_encryption_key},
-    change_stream::ArchiveAndStandbyOptions,
+    archiver::policy::lacks_encryption_key, change_stream::ArchiveAndStandbyOptions,
 };
 use crate::telemetry::catalog;
 use crate::{
@@ -165,9 +164,7 @@ impl BackupScheduler {
 
     /// On the leader, saves a backup if one is due. On a follower, only preserves diverged backups.
     async fn tick(&self) -> Result<(), ScheduleError> {
-        // A new standby is an empty primary until it has reached its source.
-        let is_new_standby = self.options.upstream.is_some() && is_new_and_empty(&self.node);
-        if self.node.is_standby() || is_new_standby {
+        if self.node.is_becoming_standby() || self.node.is_standby() {
             return Ok(());
         }
         if self.node.inner.leadership.current() == Leader::Local {
