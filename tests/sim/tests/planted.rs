@@ -156,6 +156,7 @@ detection_tests! {
     lease_ended_by_stale_list 108 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
     lease_renewed_while_expiring 143 "leases never end early";
+    renewal_waits_for_other_leases 134 "renews no short lease";
     lock_not_waited_for 0 "locks have one owner at a time";
     range_torn 12 "transactions are strictly serializable";
     txn_compares_early 1 "transactions are strictly serializable";

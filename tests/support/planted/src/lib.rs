@@ -24,7 +24,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 43] = [
+pub const MISTAKES: [Mistake; 44] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -124,6 +124,11 @@ pub const MISTAKES: [Mistake; 43] = [
         "lease-renewed-while-expiring",
         "a leader renews a lease in memory although its expiry is on the way to the log",
         "etcd #14758",
+    ),
+    mistake(
+        "renewal-waits-for-other-leases",
+        "all renewals at a node wait until it has applied the renewal of a long lease",
+        "Quorate at release 0.1.6",
     ),
     mistake(
         "prune-ignores-renewal-schedule",
@@ -345,7 +350,7 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "read-joins-old-round" => Some("--aimed=late-read-index"),
         "openraft-times-elections" => Some("--busy"),
         // `--outage` checks that a healthy majority serves while faults last.
-        "useless-leader-stays" => Some("--outage"),
+        "useless-leader-stays" | "renewal-waits-for-other-leases" => Some("--outage"),
         // `--quotas` also has keys with a TTL, absent and rolled-back members, and `lease prune`.
         "quota-ignores-compaction"
         | "replaced-lease-counts-as-expired"
