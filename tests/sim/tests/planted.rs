@@ -176,6 +176,7 @@ detection_tests! {
     copy_displaces_member 0 "a copy displaces its member";
     replaced_lease_counts_as_expired 0 "the earlier value is not restored";
     own_lease_outlives_its_key 0 "leave leases behind";
+    many_ttls_leave_leases 0 "leave leases behind";
     absent_member_disables_features 0 "leave leases behind";
     rollback_unnoticed 0 "was sent an entry that it cannot read";
     prune_ignores_renewal_schedule 0 "although it was renewed on schedule";

@@ -24,7 +24,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 44] = [
+pub const MISTAKES: [Mistake; 45] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -236,6 +236,11 @@ pub const MISTAKES: [Mistake; 44] = [
         "Quorate at release 0.1.5",
     ),
     mistake(
+        "many-ttls-leave-leases",
+        "a write ends only the implicit leases whose TTLs fit into the address of its author",
+        "Quorate at release 0.1.6",
+    ),
+    mistake(
         "absent-member-disables-features",
         "a node uses no feature until every member has answered it since its start",
         "Quorate at release 0.1.5",
@@ -355,6 +360,7 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "quota-ignores-compaction"
         | "replaced-lease-counts-as-expired"
         | "own-lease-outlives-its-key"
+        | "many-ttls-leave-leases"
         | "absent-member-disables-features"
         | "rollback-unnoticed"
         | "prune-ignores-renewal-schedule" => Some("--quotas"),
