@@ -2582,6 +2582,7 @@ pub mod lease_client {
             crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         /// Renews one lease for each request on the stream, and responds in the order of the requests.
+        /// Only a response that is overdue can be overtaken, by those for other leases.
         pub async fn lease_keep_alive(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -2697,6 +2698,7 @@ pub mod lease_server {
             + std::marker::Send
             + 'static;
         /// Renews one lease for each request on the stream, and responds in the order of the requests.
+        /// Only a response that is overdue can be overtaken, by those for other leases.
         async fn lease_keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseKeepAliveRequest>>,

@@ -16,7 +16,7 @@ use kv_proto::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::watch::needs_leader;
+use super::{keep_alive, watch::needs_leader};
 use crate::{
     api::{
         errors::ApiError,
@@ -29,9 +29,6 @@ use crate::{
 
 /// How many more random IDs are tried if one is already in use.
 const ID_RETRIES_MAX: usize = 10;
-/// Concurrent renewals per stream. Further requests are not read before earlier ones have been
-/// answered.
-const RENEWALS_MAX: usize = 256;
 
 /// The service.
 pub(super) struct LeaseService {
@@ -220,30 +217,6 @@ impl LeaseService {
     }
 }
 
-/// Renews a lease. The TTL in the response is 0 if the lease does not exist.
-async fn keep_alive(
-    session: Session,
-    request: Result<pb::LeaseKeepAliveRequest, Status>,
-) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    // Buffered requests are always ready, so a flood would keep other tasks from running.
-    tokio::task::coop::consume_budget().await;
-
-    let id = request?.id;
-    session.authorize(AccessRequest::LeaseRenew(id)).await?;
-    let ttl = session
-        .retry_while_leaderless(|| session.node().renew_lease(id))
-        .await?;
-
-    // Only the primary decides when the lease ends. Checked afterwards, because the cluster may
-    // have been fenced meanwhile.
-    session.require_primary()?;
-    Ok(pb::LeaseKeepAliveResponse {
-        header: Some(session.header(session.node().store().revision())),
-        id,
-        ttl,
-    })
-}
-
 /// Resolves to the reason why a stream must end: the node stops or, if `needs_leader` is set, it
 /// has lost its leader or another cluster has taken over.
 async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
@@ -278,8 +251,8 @@ impl Lease for LeaseService {
         call.end(self.revoke(&session, request.into_inner()).await)
     }
 
-    /// Responds in the order of the requests. The stream ends with the requests, at the first
-    /// error, or when the node stops; with [`needs_leader`] also when the leader is lost.
+    /// The stream ends with the requests, at the first error, or when the node stops; with
+    /// [`needs_leader`] also when the leader is lost.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
@@ -294,11 +267,7 @@ impl Lease for LeaseService {
                 .count_refusal(Method::LeaseKeepAlive, error));
         }
 
-        let responses = request
-            .into_inner()
-            .map(move |request| keep_alive(session.clone(), request))
-            .buffered(RENEWALS_MAX);
-
+        let responses = keep_alive::respond(session, request.into_inner());
         let stream_end = wait_for_stream_end(self.api.clone(), needs_leader);
         // The state becomes `None` after the error from `stream_end`, which ends the stream.
         let state = Some((Box::pin(responses), Box::pin(stream_end)));

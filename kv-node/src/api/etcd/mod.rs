@@ -5,6 +5,7 @@ mod balancer_report;
 mod cluster;
 pub(super) mod convert;
 mod election;
+mod keep_alive;
 mod kv;
 mod kv_fast_path;
 pub(super) mod lease;

@@ -1,11 +1,11 @@
-//! The leader's side of leases: renews them in memory, and reports their remaining time.
+//! The leader's side of leases: renews them, and reports their remaining time.
 //!
 //! The *ledger* is the in-memory record of renewals. A `TermAck` is the asking member's statement
 //! that it has voted in no later term, which counts towards the quorum that confirms the leader.
 
 use std::sync::Arc;
 
-use kv_core::State;
+use kv_core::{Caller, Command, LeaseRenew, Response, State};
 use kv_store::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,16 +18,20 @@ use crate::{
         clock::ClusterClock,
         raft::{leader::Leadership, term_ack::TermAck},
         read_index::{ReadBarrierError, ReadIndex},
+        write::propose::Proposer,
     },
-    format::protocol::Feature,
+    format::{protocol::Feature, types::ProposeError},
     telemetry,
 };
 
 /// What the leader is asked about some leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LeaseOperation {
-    /// Renew the leases. The answer has their TTLs in seconds, or 0 for those that do not exist.
+    /// Renew the leases in memory. The answer has their TTLs in seconds, or 0 for those that do not
+    /// exist.
     Renew,
+    /// Like `Renew`, through the log. Releases before 0.2.0 do not know this operation.
+    RenewInLog,
     /// The answer has the remaining time of each lease, in milliseconds.
     TimeLeft,
 }
@@ -40,11 +44,26 @@ pub(super) struct LeaseResponse {
     pub(super) values: Vec<Option<u64>>,
     /// The leader's applied index.
     pub(super) applied_index: u64,
-    /// Whether the asking node may respond without first applying up to `applied_index`, so that a
-    /// stalled disk does not delay it. True if all leases were renewed and the cluster is not a
-    /// standby. Releases before 0.1.3 do not send this field.
+    /// Whether the cluster was a primary at `applied_index`, as opposed to a standby. Releases
+    /// before 0.2.0 do not send this field.
     #[serde(default)]
-    pub(super) is_final: bool,
+    is_primary: bool,
+    /// Whether all renewals are [`Renewal::Final`]. Releases from 0.1.3 to 0.1.6 go by this field
+    /// alone, and earlier ones do not send it.
+    #[serde(default)]
+    is_final: bool,
+}
+
+/// What a [`LeaseResponse`] says about the renewal of one lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Renewal {
+    /// The lease is renewed, and the asking node may say so however far behind it is.
+    Final { ttl_s: i64 },
+    /// The asking node must apply the log up to `index` before it responds, because the lease is
+    /// gone or the cluster may be a standby.
+    OnceApplied { ttl_s: i64, index: u64 },
+    /// The renewal must go through the log.
+    Deferred,
 }
 
 impl LeaseResponse {
@@ -53,7 +72,22 @@ impl LeaseResponse {
         LeaseResponse {
             values: vec![None; ids.len()],
             applied_index: 0,
+            is_primary: false,
             is_final: false,
+        }
+    }
+
+    /// The renewal of the lease at `position` in the request.
+    pub(super) fn renewal(&self, position: usize) -> Renewal {
+        match self.values[position].map(u64::cast_signed) {
+            Some(ttl_s) if ttl_s > 0 && (self.is_primary || self.is_final) => {
+                Renewal::Final { ttl_s }
+            }
+            Some(ttl_s) => Renewal::OnceApplied {
+                ttl_s,
+                index: self.applied_index,
+            },
+            None => Renewal::Deferred,
         }
     }
 }
@@ -65,6 +99,7 @@ pub(crate) struct LeaseKeeper {
     pub(super) clock: ClusterClock,
     pub(super) leadership: Leadership,
     pub(super) read_index: ReadIndex,
+    proposer: Proposer,
     /// Tracks which features the releases of all members support.
     pub(super) releases: VersionTracker,
     ledger: Arc<Mutex<LeaseLedger>>,
@@ -77,6 +112,7 @@ impl LeaseKeeper {
         clock: ClusterClock,
         leadership: Leadership,
         read_index: ReadIndex,
+        proposer: Proposer,
         releases: VersionTracker,
     ) -> LeaseKeeper {
         LeaseKeeper {
@@ -84,6 +120,7 @@ impl LeaseKeeper {
             clock,
             leadership,
             read_index,
+            proposer,
             releases,
             ledger: Arc::default(),
         }
@@ -102,6 +139,9 @@ impl LeaseKeeper {
             .leadership
             .leading_term()
             .ok_or(ReadBarrierError::NoLeader)?;
+        if operation == LeaseOperation::RenewInLog {
+            return self.renew_in_log(ids, deadline).await;
+        }
         // Members that run an earlier release rely on the replicated deadline, so renewals go
         // through the log until all are upgraded.
         if operation == LeaseOperation::Renew
@@ -115,6 +155,8 @@ impl LeaseKeeper {
             self.postpone_expiry(term, ids);
         }
 
+        // This also waits for the store, because a committed entry may have revoked a lease or
+        // fenced the cluster. A leader whose store stalls transfers the leadership.
         self.read_index.barrier_with_ack(term_ack, deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
         if self.leadership.leading_term() != Some(term) {
@@ -122,6 +164,43 @@ impl LeaseKeeper {
         }
 
         self.execute(term, operation, ids)
+    }
+
+    /// Writes a renewal to the log, and waits until this node has applied it.
+    ///
+    /// # Errors
+    /// [`ReadBarrierError::TimedOut`] stands for all errors after which the outcome is unknown.
+    pub(super) async fn renew_in_log(
+        &self,
+        ids: &[i64],
+        deadline: Instant,
+    ) -> Result<LeaseResponse, ReadBarrierError> {
+        let command = Command::LeaseRenew(LeaseRenew {
+            ids: ids.to_vec(),
+            // The leader sets the time.
+            now_ms: 0,
+        });
+        // The callers' permissions were checked when their requests arrived.
+        let command = command.by(Caller::Node);
+        // Boxed, because it is large and becomes part of the futures of all callers.
+        let outcome = Box::pin(self.proposer.propose(&command, deadline)).await;
+        let outcome = outcome.map_err(|error| match error {
+            ProposeError::NoLeader => ReadBarrierError::NoLeader,
+            ProposeError::TooManyRequests => ReadBarrierError::TooManyRequests,
+            ProposeError::Stopped => ReadBarrierError::Stopped,
+            _ => ReadBarrierError::TimedOut,
+        })?;
+
+        match outcome.result {
+            Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
+                let values = ttls_s.iter().map(|ttl_s| Some(ttl_s.unsigned_abs()));
+                Ok(self.response(LeaseOperation::RenewInLog, values.collect()))
+            }
+            result => {
+                tracing::error!(?result, "unexpected response to a lease renewal");
+                Ok(LeaseResponse::deferred_to_log(ids))
+            }
+        }
     }
 
     /// Keeps leases from expiring while their renewal waits for the quorum, which over long links
@@ -143,7 +222,9 @@ impl LeaseKeeper {
     ) -> Result<LeaseResponse, ReadBarrierError> {
         let values: Option<Vec<_>> = self.with_ledger(term, |ledger, state, now_ms| {
             let results = ids.iter().map(|&id| match operation {
-                LeaseOperation::Renew => ledger.renew(state, id, now_ms),
+                LeaseOperation::Renew | LeaseOperation::RenewInLog => {
+                    ledger.renew(state, id, now_ms)
+                }
                 LeaseOperation::TimeLeft => ledger.remaining_ms(state, id, now_ms),
             });
             results.collect()
@@ -156,14 +237,20 @@ impl LeaseKeeper {
             );
         }
 
+        Ok(self.response(operation, values))
+    }
+
+    fn response(&self, operation: LeaseOperation, values: Vec<Option<u64>>) -> LeaseResponse {
         let is_renewed = |ttl_s: &Option<u64>| ttl_s.is_some_and(|ttl_s| ttl_s > 0);
         let all_renewed = operation == LeaseOperation::Renew && values.iter().all(is_renewed);
-        Ok(LeaseResponse {
-            // A cluster without a replication source is a primary, as opposed to a standby.
-            is_final: all_renewed && self.store.with_state(|state| state.source().is_none()),
+        // A cluster without a replication source is a primary.
+        let is_primary = self.store.with_state(|state| state.source().is_none());
+        LeaseResponse {
             values,
             applied_index: self.read_index.applied_index(),
-        })
+            is_primary,
+            is_final: all_renewed && is_primary,
+        }
     }
 
     /// Calls `work` with the ledger of `term`, the replicated state, and the cluster time in
@@ -179,5 +266,36 @@ impl LeaseKeeper {
         // A new term starts with an empty ledger, and an outdated term gets `None`.
         let ledger = ledger.enter_term(term)?;
         Some(self.store.with_state(|state| work(ledger, state, now_ms)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn renewals(json: &str) -> Vec<Renewal> {
+        let response: LeaseResponse = serde_json::from_str(json).unwrap();
+        let positions = 0..response.values.len();
+        positions.map(|at| response.renewal(at)).collect()
+    }
+
+    #[test]
+    fn a_renewal_is_final_only_if_the_leader_shows_that_the_cluster_is_a_primary() {
+        let renewed = Renewal::Final { ttl_s: 60 };
+        let once_applied = |ttl_s| Renewal::OnceApplied { ttl_s, index: 9 };
+
+        assert_eq!(
+            renewals(r#"{"values":[60,0,null],"applied_index":9,"is_primary":true}"#),
+            [renewed, once_applied(0), Renewal::Deferred]
+        );
+        // The responses of release 0.1.6.
+        assert_eq!(
+            renewals(r#"{"values":[60,0,null],"applied_index":9,"is_final":false}"#),
+            [once_applied(60), once_applied(0), Renewal::Deferred]
+        );
+        assert_eq!(
+            renewals(r#"{"values":[60],"applied_index":9,"is_final":true}"#),
+            [renewed]
+        );
     }
 }

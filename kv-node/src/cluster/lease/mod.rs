@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `renew` | batches the renewals that arrive at a node |
+//! | `renew` | takes the renewals that arrive at a node through their steps, in batches |
 //! | `route` | forwards renewals and TTL queries to the leader |
 //! | `keeper` | answers those requests on the leader |
 //! | `ledger` | the leader's in-memory record of renewals |

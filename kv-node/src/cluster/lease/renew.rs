@@ -1,50 +1,60 @@
-//! Batches lease renewals: all that are waiting on a node go to the leader together.
+//! Renews leases for the clients of this node, so that no renewal waits for another lease.
 //!
-//! While one batch is in progress, new renewals are collected for the next. Those that the leader
-//! cannot keep in memory are written to the log, in one command.
+//! A renewal takes up to three steps, and most end after the first:
+//!
+//! 1. The leader renews the lease in its memory.
+//! 2. If it cannot, it writes the renewal to the log, which needs the disks of a quorum.
+//! 3. If the lease is gone or the cluster is a standby, this node applies as much as the leader
+//!    had, which needs its own disk. A client that learns here that its lease is gone must not
+//!    find its keys here.
+//!
+//! The first two steps are done in batches, each with its own queue. A batch lasts for one step,
+//! so a renewal shares it only with others that wait for the same thing.
 
-use std::collections::BTreeMap;
+use std::{sync::Arc, time::Duration};
 
-use kv_core::{Caller, Command, LeaseRenew, Outcome, Response};
 use tokio::{
-    sync::{mpsc, oneshot},
-    time::Instant,
+    sync::{Semaphore, SemaphorePermit, mpsc, oneshot},
+    time::timeout,
 };
 
 use super::{
-    keeper::LeaseOperation,
+    keeper::{LeaseOperation, Renewal},
     route::{LeaseRouter, REQUEST_IDS_MAX},
 };
 use crate::{
-    consensus::{read_index::ReadBarrierError, write::propose::Proposer},
-    format::types::ProposeError,
+    consensus::read_index::ReadBarrierError, format::types::ProposeError,
     runtime::batch::recv_batch,
 };
 
-/// Maximum number of renewals waiting on one node. Further ones get
-/// `etcdserver: too many requests`.
-pub(crate) const PENDING_MAX: usize = 16384;
+/// Maximum number of renewals that wait for the first step on one node, and of those that wait for
+/// a later one. Further ones get `etcdserver: too many requests`.
+const PENDING_MAX: usize = 16384;
+/// Maximum time for which a batch blocks the next one. A leader postpones the expiry of a lease
+/// when its renewal arrives, so renewals must reach it even while it is slow to answer.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// TTL in seconds; 0 if there is no such lease.
-type RenewResult = Result<i64, ProposeError>;
-
-struct RenewRequest {
-    id: i64,
-    result_tx: oneshot::Sender<RenewResult>,
-}
-
-/// Renews leases in batches. Clones share the batches.
+/// Renews leases. Clones share the batches.
 #[derive(Clone)]
 pub(crate) struct LeaseRenewer {
-    queue: mpsc::Sender<RenewRequest>,
+    router: LeaseRouter,
+    in_memory: Batcher,
+    in_log: Batcher,
+    first_step_permits: Arc<Semaphore>,
+    /// Separate, so that renewals that wait for a stalled disk cannot crowd out the others.
+    later_step_permits: Arc<Semaphore>,
 }
 
 impl LeaseRenewer {
-    /// Starts the task that sends the batches. Must be called inside a tokio runtime.
-    pub(crate) fn start(router: LeaseRouter, proposer: Proposer) -> LeaseRenewer {
-        let (queue, receiver) = mpsc::channel(PENDING_MAX);
-        kv_process::spawn(run_batches(router, proposer, receiver));
-        LeaseRenewer { queue }
+    /// Starts the tasks that send the batches. Must be called inside a tokio runtime.
+    pub(crate) fn start(router: LeaseRouter) -> LeaseRenewer {
+        LeaseRenewer {
+            in_memory: Batcher::start(router.clone(), LeaseOperation::Renew),
+            in_log: Batcher::start(router.clone(), LeaseOperation::RenewInLog),
+            first_step_permits: Arc::new(Semaphore::new(PENDING_MAX)),
+            later_step_permits: Arc::new(Semaphore::new(PENDING_MAX)),
+            router,
+        }
     }
 
     /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease.
@@ -52,6 +62,57 @@ impl LeaseRenewer {
     /// # Errors
     /// See [`ProposeError`]. If the outcome is unknown, the lease may have been renewed.
     pub(crate) async fn renew(&self, id: i64) -> Result<i64, ProposeError> {
+        let deadline = self.router.deadline();
+        let permit = try_acquire(&self.first_step_permits)?;
+        let mut renewal = self.in_memory.renew(id).await?;
+        drop(permit);
+        if let Renewal::Final { ttl_s } = renewal {
+            return Ok(ttl_s);
+        }
+
+        let _permit = try_acquire(&self.later_step_permits)?;
+        if renewal == Renewal::Deferred {
+            renewal = self.in_log.renew(id).await?;
+        }
+
+        match renewal {
+            Renewal::Final { ttl_s } => Ok(ttl_s),
+            Renewal::OnceApplied { ttl_s, index } => {
+                let applied = self.router.wait_until_applied(index, deadline).await;
+                applied.map_err(to_propose_error)?;
+                Ok(ttl_s)
+            }
+            // The log has no result for the lease. This error says that the outcome is unknown.
+            Renewal::Deferred => Err(ProposeError::ConnectionLost),
+        }
+    }
+}
+
+fn try_acquire(permits: &Semaphore) -> Result<SemaphorePermit<'_>, ProposeError> {
+    permits
+        .try_acquire()
+        .map_err(|_| ProposeError::TooManyRequests)
+}
+
+struct RenewRequest {
+    id: i64,
+    result_tx: oneshot::Sender<Result<Renewal, ProposeError>>,
+}
+
+/// Sends all renewals that wait for one operation to the leader together.
+#[derive(Clone)]
+struct Batcher {
+    queue: mpsc::Sender<RenewRequest>,
+}
+
+impl Batcher {
+    fn start(router: LeaseRouter, operation: LeaseOperation) -> Batcher {
+        let (queue, receiver) = mpsc::channel(PENDING_MAX);
+        kv_process::spawn(run_batches(router, operation, receiver));
+        Batcher { queue }
+    }
+
+    async fn renew(&self, id: i64) -> Result<Renewal, ProposeError> {
         let (result_tx, result_rx) = oneshot::channel();
         self.queue
             .try_send(RenewRequest { id, result_tx })
@@ -65,101 +126,67 @@ impl LeaseRenewer {
 
 async fn run_batches(
     router: LeaseRouter,
-    proposer: Proposer,
+    operation: LeaseOperation,
     mut queue: mpsc::Receiver<RenewRequest>,
 ) {
     let mut batch = Vec::new();
     while recv_batch(&mut queue, &mut batch, REQUEST_IDS_MAX).await {
         // Renewals whose callers are gone are dropped.
         batch.retain(|request| !request.result_tx.is_closed());
-        // Each lease is renewed only once, even if several callers wait for it.
-        let mut ids: Vec<i64> = batch.iter().map(|request| request.id).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        if ids.is_empty() {
+        if batch.is_empty() {
             continue;
         }
 
-        let result = renew_batch(&router, &proposer, &ids).await;
-        for RenewRequest { id, result_tx } in batch.drain(..) {
-            let ttl_s = match &result {
-                Ok(ttls_s) => Ok(ttls_s.get(&id).copied().unwrap_or(0)),
-                Err(error) => Err(*error),
-            };
-            // The caller may be gone.
-            let _ = result_tx.send(ttl_s);
+        let requests = std::mem::take(&mut batch);
+        let mut sending = Box::pin(send_batch(router.clone(), operation, requests));
+        test_only_bug!("renewal-waits-for-other-leases" => { sending.await; continue });
+        if timeout(BATCH_WAIT_MAX, &mut sending).await.is_err() {
+            kv_process::spawn(sending);
         }
     }
 }
 
-/// Returns the TTLs by ID.
-async fn renew_batch(
-    router: &LeaseRouter,
-    proposer: &Proposer,
-    ids: &[i64],
-) -> Result<BTreeMap<i64, i64>, ProposeError> {
+async fn send_batch(router: LeaseRouter, operation: LeaseOperation, batch: Vec<RenewRequest>) {
+    // Each lease is renewed only once, even if several callers wait for it.
+    let mut ids: Vec<i64> = batch.iter().map(|request| request.id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+
     let deadline = router.deadline();
-    let leader_ttls_s = router
-        .send_to_leader(LeaseOperation::Renew, ids, deadline)
-        .await;
-    let leader_ttls_s = leader_ttls_s.map_err(|error| match error {
+    let response = router.send_to_leader(operation, &ids, deadline).await;
+    test_only_bug!("renewal-waits-for-other-leases" => apply_deferred_here(&router, &ids, &response).await);
+
+    for RenewRequest { id, result_tx } in batch {
+        let result = match &response {
+            Ok(response) => Ok(response.renewal(ids.partition_point(|other| *other < id))),
+            Err(error) => Err(to_propose_error(*error)),
+        };
+        // The caller may be gone.
+        let _ = result_tx.send(result);
+    }
+}
+
+/// A deliberate bug: the whole batch waits for this node's disk if one lease needs the log.
+#[cfg(feature = "planted")]
+async fn apply_deferred_here(
+    router: &LeaseRouter,
+    ids: &[i64],
+    response: &Result<super::keeper::LeaseResponse, ReadBarrierError>,
+) {
+    if let Ok(response) = response
+        && response.values.contains(&None)
+    {
+        let (index, deadline) = (response.applied_index, router.deadline());
+        let _ = router.wait_until_applied(index, deadline).await;
+        let _ = router.keeper().renew_in_log(ids, deadline).await;
+    }
+}
+
+fn to_propose_error(error: ReadBarrierError) -> ProposeError {
+    match error {
         ReadBarrierError::NoLeader => ProposeError::NoLeader,
         ReadBarrierError::TooManyRequests => ProposeError::TooManyRequests,
         ReadBarrierError::TimedOut => ProposeError::TimedOut,
         ReadBarrierError::Stopped => ProposeError::Stopped,
-    })?;
-
-    let mut ttls_s = BTreeMap::new();
-    let mut deferred_ids = Vec::new();
-    for (&id, ttl_s) in ids.iter().zip(leader_ttls_s) {
-        // `None` means that the leader has deferred the renewal to the log.
-        match ttl_s {
-            Some(ttl_s) => {
-                ttls_s.insert(id, ttl_s.cast_signed());
-            }
-            None => deferred_ids.push(id),
-        }
-    }
-
-    if !deferred_ids.is_empty() {
-        let has_renewed_some = !ttls_s.is_empty();
-        match renew_in_log(proposer, deferred_ids, deadline).await {
-            Ok(logged_ttls_s) => ttls_s.extend(logged_ttls_s),
-            // The leases that were not deferred have been renewed, so the batch must not be
-            // reported as not executed. `LeaderLost` tells the callers that the outcome is unknown.
-            Err(error) if !error.is_unknown() && has_renewed_some => {
-                return Err(ProposeError::LeaderLost);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(ttls_s)
-}
-
-async fn renew_in_log(
-    proposer: &Proposer,
-    ids: Vec<i64>,
-    deadline: Instant,
-) -> Result<BTreeMap<i64, i64>, ProposeError> {
-    // The callers' permissions were checked when their requests arrived.
-    let command = Command::LeaseRenew(LeaseRenew {
-        ids: ids.clone(),
-        // The leader sets the time.
-        now_ms: 0,
-    });
-    let Outcome { result, .. } = proposer
-        .propose(&command.by(Caller::Node), deadline)
-        .await?;
-
-    match result {
-        Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
-            Ok(ids.into_iter().zip(ttls_s).collect())
-        }
-        // Possible if the leader runs another version. `ConnectionLost` tells the callers that the
-        // outcome is unknown.
-        result => {
-            tracing::error!(?result, "unexpected response to a lease renewal");
-            Err(ProposeError::ConnectionLost)
-        }
     }
 }

@@ -9,6 +9,7 @@
 //! helps the leader to confirm its quorum.
 
 use std::{
+    error::Error,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -38,6 +39,9 @@ use crate::{
 
 /// The name of the control call that forwards a request to the leader.
 const LEASES_CALL: &str = "leases";
+/// The call for [`LeaseOperation::RenewInLog`]. It has its own name, so that a leader of an earlier
+/// release answers that it does not support it.
+const RENEW_IN_LOG_CALL: &str = "renew-in-log";
 /// Maximum number of leases in one request.
 pub(super) const REQUEST_IDS_MAX: usize = 4096;
 /// Pause before looking for the leader again, unless it changes earlier.
@@ -94,9 +98,11 @@ impl LeaseRouter {
         &self.keeper
     }
 
-    /// Registers the control call for leases.
+    /// Registers the control calls for leases.
     pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
-        calls.with_handler(LEASES_CALL, self, handle_forwarded)
+        calls
+            .with_handler(LEASES_CALL, self, handle_forwarded)
+            .with_handler(RENEW_IN_LOG_CALL, self, handle_forwarded)
     }
 
     /// The deadline for a request that is sent now.
@@ -116,12 +122,15 @@ impl LeaseRouter {
         let mut remaining_ms = Vec::with_capacity(ids.len());
         let deadline = self.deadline();
         for ids in ids.chunks(REQUEST_IDS_MAX) {
-            let leader_values = self
+            let response = self
                 .send_to_leader(LeaseOperation::TimeLeft, ids, deadline)
                 .await?;
+            self.wait_until_applied(response.applied_index, deadline)
+                .await?;
+
             let now_ms = self.keeper.clock.now_ms();
             self.keeper.store.with_state(|state| {
-                for (&id, leader_value) in ids.iter().zip(leader_values) {
+                for (&id, leader_value) in ids.iter().zip(response.values) {
                     // Without a value from the leader, the replicated deadline counts.
                     remaining_ms.push(
                         leader_value.or_else(|| {
@@ -134,9 +143,17 @@ impl LeaseRouter {
         Ok(remaining_ms)
     }
 
-    /// Returns the values of the leader's [`LeaseResponse`], once this node has applied as much as
-    /// the leader had: a client that learns here that its lease is gone must not find its keys
-    /// here. A response that has renewed all leases (`is_final`) is returned at once.
+    /// Waits until this node has applied as much as the leader had when it responded.
+    pub(super) async fn wait_until_applied(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<(), ReadBarrierError> {
+        let applied = self.keeper.read_index.wait_until_applied(index, deadline);
+        applied.await.map_err(|_| ReadBarrierError::TimedOut)
+    }
+
+    /// Returns the leader's response, which has a value for each lease.
     ///
     /// After any error but `TimedOut`, no lease has been renewed. The exception is a leader that
     /// has lost its quorum, which is harmless: all leases then get their full TTL again.
@@ -145,7 +162,7 @@ impl LeaseRouter {
         operation: LeaseOperation,
         ids: &[i64],
         deadline: Instant,
-    ) -> Result<Vec<Option<u64>>, ReadBarrierError> {
+    ) -> Result<LeaseResponse, ReadBarrierError> {
         let has_attempt_timed_out = &AtomicBool::new(false);
         // An attempt returns `None` to be repeated.
         let attempt = |leader| async move {
@@ -180,7 +197,7 @@ impl LeaseRouter {
 
         // An attempt that timed out may have renewed the leases, however the later ones failed.
         let is_outcome_unknown =
-            operation == LeaseOperation::Renew && has_attempt_timed_out.load(Ordering::Relaxed);
+            operation != LeaseOperation::TimeLeft && has_attempt_timed_out.load(Ordering::Relaxed);
         let response = response.map_err(|error| {
             if is_outcome_unknown {
                 ReadBarrierError::TimedOut
@@ -190,17 +207,7 @@ impl LeaseRouter {
         })?;
 
         assert_eq!(response.values.len(), ids.len(), "each lease has one value");
-        if response.is_final {
-            return Ok(response.values);
-        }
-
-        let applied = self
-            .keeper
-            .read_index
-            .wait_until_applied(response.applied_index, deadline)
-            .await;
-        applied.map_err(|_| ReadBarrierError::TimedOut)?;
-        Ok(response.values)
+        Ok(response)
     }
 
     /// Fails with [`ReadBarrierError::TimedOut`] if the leader may have received the request, but
@@ -233,13 +240,14 @@ impl LeaseRouter {
 
         match response {
             Ok(response) => response.ok_or(ReadBarrierError::NoLeader),
-            // A leader before release 0.1.2, which has all renewals in the log.
             Err(status) if status.code() == Code::Unimplemented => {
-                // The caller will read the deadlines from this node's state, which must be current.
-                if operation == LeaseOperation::TimeLeft {
-                    self.keeper.read_index.barrier(deadline).await?;
-                }
-                Ok(LeaseResponse::deferred_to_log(ids))
+                self.answer_for_earlier_release(operation, ids, deadline)
+                    .await
+            }
+            Err(status)
+                if status.code() == Code::ResourceExhausted && status.source().is_none() =>
+            {
+                Err(ReadBarrierError::TooManyRequests)
             }
             Err(status) => {
                 tracing::debug!(%status, "cannot ask the leader about leases");
@@ -254,6 +262,26 @@ impl LeaseRouter {
         }
     }
 
+    /// Answers in place of a leader that does not support the operation.
+    async fn answer_for_earlier_release(
+        &self,
+        operation: LeaseOperation,
+        ids: &[i64],
+        deadline: Instant,
+    ) -> Result<LeaseResponse, ReadBarrierError> {
+        match operation {
+            // A leader before release 0.1.2 has all renewals in the log.
+            LeaseOperation::Renew => Ok(LeaseResponse::deferred_to_log(ids)),
+            // The renewal is forwarded like any other write.
+            LeaseOperation::RenewInLog => self.keeper.renew_in_log(ids, deadline).await,
+            // The caller will read the deadlines from this node's state, which must be current.
+            LeaseOperation::TimeLeft => {
+                self.keeper.read_index.barrier(deadline).await?;
+                Ok(LeaseResponse::deferred_to_log(ids))
+            }
+        }
+    }
+
     /// Sends the request. Returns `None` if the node has done nothing, for example because it does
     /// not lead.
     async fn call(
@@ -262,8 +290,12 @@ impl LeaseRouter {
         member: &Member,
         request: &LeaseRequest,
     ) -> Result<Option<LeaseResponse>, Status> {
+        let name = match request.operation {
+            LeaseOperation::Renew | LeaseOperation::TimeLeft => LEASES_CALL,
+            LeaseOperation::RenewInLog => RENEW_IN_LOG_CALL,
+        };
         let call = ControlRequest {
-            name: LEASES_CALL.to_owned(),
+            name: name.to_owned(),
             json: serde_json::to_vec(request)
                 .expect("requests are valid JSON")
                 .into(),
@@ -316,5 +348,16 @@ async fn handle_forwarded(
         request.term_ack,
         router.deadline(),
     );
-    Ok(response.await.ok())
+    let writes_log = request.operation == LeaseOperation::RenewInLog;
+    match response.await {
+        // The renewal may be in the log, so the answer must not be that nothing was done.
+        Err(ReadBarrierError::TimedOut) if writes_log => {
+            Err(Status::deadline_exceeded("the outcome is unknown"))
+        }
+        // After "no leader", clients that require one would give up their other leases too.
+        Err(ReadBarrierError::TooManyRequests) if writes_log => {
+            Err(Status::resource_exhausted("too many requests"))
+        }
+        response => Ok(response.ok()),
+    }
 }

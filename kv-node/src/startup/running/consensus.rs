@@ -166,6 +166,7 @@ impl Running {
             clock.clone(),
             leadership.clone(),
             read_index.clone(),
+            proposer.clone(),
             version_tracker.clone(),
         );
         let priority = self.settings.leader_priority;
@@ -182,7 +183,7 @@ impl Running {
             network.clone(),
             request_timeout,
         );
-        let renewer = LeaseRenewer::start(lease_router.clone(), proposer.clone());
+        let renewer = LeaseRenewer::start(lease_router.clone());
 
         // Membership. A node with a new address may run on a copy of the data directory, while
         // the member still runs at the old address. The check detects that.

@@ -300,7 +300,7 @@ fn renewals_go_through_the_log_while_a_member_runs_0_1_1() {
         for server in &fixture.nodes {
             fixture.advance_clock(TTL / 4);
             assert_eq!(server.renew_lease(LEASE_ID).await, TTL_S);
-            let (_, stored_remaining) = server.stored_lease(LEASE_ID).unwrap();
+            let (_, stored_remaining) = fixture.leader().await.stored_lease(LEASE_ID).unwrap();
             assert_eq!(stored_remaining, TTL);
         }
     });
