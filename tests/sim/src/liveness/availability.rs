@@ -6,6 +6,8 @@ use tokio::time::Instant;
 
 /// The time between two requests of a kind.
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+/// The TTL of a short lease, which is the minimum.
+pub(super) const SHORT_TTL: Duration = Duration::from_secs(2);
 /// How many election timeouts a member outside the healthy majority has to notice its fault and end
 /// a watch that gets no events.
 const WATCH_SILENCE_ELECTION_TIMEOUTS_MAX: u32 = 6;
@@ -31,6 +33,9 @@ pub(super) struct Observations {
     pub writes: Vec<Sample>,
     pub reads: Vec<Sample>,
     pub has_lost_lease: bool,
+    /// When the renewals of the short lease were confirmed, and those of the long one.
+    pub short_renewals: Vec<Instant>,
+    pub long_renewals: Vec<Instant>,
     /// When the watch last delivered an event.
     pub last_event_at: Option<Instant>,
     pub has_watch_ended: bool,
@@ -62,6 +67,29 @@ impl Observations {
             return Err("has lost a lease that was being renewed".to_owned());
         }
         self.check_watch_not_silent(window.end - pause_max)
+    }
+
+    /// Checks that a member confirms renewals whatever the state of its own disk. Those of a long
+    /// lease are written to the log, so they are only expected if the cluster `can_commit`.
+    pub(super) fn check_renews(
+        &self,
+        window: &Range<Instant>,
+        can_commit: bool,
+    ) -> Result<(), String> {
+        let check = |kind, renewals: &[Instant]| {
+            let pause = longest_pause(renewals.iter().copied(), window);
+            if pause < SHORT_TTL {
+                return Ok(());
+            }
+            let pause_ms = pause.as_millis();
+            Err(format!("renews no {kind} lease for {pause_ms} ms"))
+        };
+
+        check("short", &self.short_renewals)?;
+        if can_commit {
+            check("long", &self.long_renewals)?;
+        }
+        Ok(())
     }
 
     /// Checks a member outside the healthy majority, which must notice its fault within

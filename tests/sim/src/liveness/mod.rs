@@ -136,6 +136,11 @@ impl Outage {
         election_timeout: Duration,
     ) -> Result<(), String> {
         let window = started_at..started_at + FAULT_DURATION;
+        if self.only_stalls_disks_under_one_leader() {
+            let can_commit = !self.affects_all_members();
+            observations.check_renews(&window, can_commit)?;
+        }
+
         // `check_serves` takes the longest pause in service that is allowed.
         match self.faults.first() {
             _ if self.is_down(node) => Ok(()),

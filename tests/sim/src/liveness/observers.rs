@@ -1,5 +1,6 @@
-//! A writer, a reader, a watch and a lease on every member. Requests go out at a fixed rate,
-//! whether or not earlier ones were answered.
+//! A writer, a reader and a watch on every member, and clients that renew a short lease, a long one
+//! and one that does not exist. Requests go out at a fixed rate, whether or not earlier ones were
+//! answered.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use tokio::{
 use tonic::{Status, Streaming, body::Body, metadata::MetadataValue};
 use tower::ServiceExt;
 
-use super::availability::{Observations, REQUEST_INTERVAL, Sample, SampleResponse};
+use super::availability::{Observations, REQUEST_INTERVAL, SHORT_TTL, Sample, SampleResponse};
 use crate::{
     net::{FIRST_CLIENT_HOST, Host, Net},
     wire::call as send_request,
@@ -31,10 +32,12 @@ const PREFIX: &str = "p/";
 const VALUE_BYTES: usize = 3000;
 const LARGE_VALUE_BYTES: usize = 1_000_000;
 const LARGE_WRITE_INTERVAL: Duration = Duration::from_secs(3);
-/// The minimum TTL of a lease.
-const TTL_S: u64 = 2;
+const LONG_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The first lease ID, above those of all other clients.
 const FIRST_LEASE: i64 = 700 << 32;
+/// All members renew this lease, which is long, and the next, which is never granted.
+const LONG_LEASE: i64 = 701 << 32;
+const MISSING_LEASE: i64 = LONG_LEASE + 1;
 
 pub(super) struct Observers {
     members: Vec<MemberObserver>,
@@ -66,13 +69,11 @@ impl Observers {
             })
             .collect();
 
+        members[0].grant_lease(LONG_LEASE, LONG_TTL).await?;
+
         let mut tasks = JoinSet::new();
         for (member, lease) in members.iter().zip(FIRST_LEASE..) {
-            let grant = Request::LeaseGrant {
-                lease,
-                ttl_s: TTL_S,
-            };
-            send_request(member.transport.clone(), &grant).await?;
+            member.grant_lease(lease, SHORT_TTL).await?;
 
             let key = format!("{PREFIX}{lease}");
             tasks.spawn(
@@ -87,7 +88,9 @@ impl Observers {
                     .clone()
                     .send_periodically(read_request(key), |observations| &mut observations.reads),
             );
-            tasks.spawn(member.clone().keep_lease_alive(lease));
+            for lease in [lease, LONG_LEASE, MISSING_LEASE] {
+                tasks.spawn(member.clone().keep_lease_alive(lease));
+            }
             tasks.spawn(
                 member
                     .clone()
@@ -157,20 +160,36 @@ impl MemberObserver {
         }
     }
 
-    /// Renews the lease three times per TTL, as etcd's client does, and records if it is lost.
+    async fn grant_lease(&self, lease: i64, ttl: Duration) -> Result<(), Status> {
+        let ttl_s = ttl.as_secs();
+        let grant = Request::LeaseGrant { lease, ttl_s };
+        send_request(self.transport.clone(), &grant).await.map(drop)
+    }
+
+    /// Renews the lease as often as etcd's client renews a short one: three times per TTL.
     async fn keep_lease_alive(self, lease: i64) {
         let mut pending = JoinSet::new();
         loop {
-            let member = self.clone();
-            pending.spawn(async move {
-                let renewed =
-                    send_request(member.transport, &Request::LeaseKeepAlive { lease }).await;
-                // A TTL of 0 means that the lease does not exist.
-                let is_lost =
-                    renewed.is_ok_and(|response| response.reply == Reply::Lease { ttl_s: 0 });
-                member.observations.lock().has_lost_lease |= is_lost;
-            });
-            sleep(Duration::from_secs(TTL_S) / 3).await;
+            pending.spawn(self.clone().renew_lease(lease));
+            sleep(SHORT_TTL / 3).await;
+        }
+    }
+
+    async fn renew_lease(self, lease: i64) {
+        let request = Request::LeaseKeepAlive { lease };
+        let Ok(response) = send_request(self.transport, &request).await else {
+            return;
+        };
+
+        let mut observations = self.observations.lock();
+        match lease {
+            MISSING_LEASE => {}
+            // A TTL of 0 means that the lease does not exist.
+            _ if response.reply == (Reply::Lease { ttl_s: 0 }) => {
+                observations.has_lost_lease = true
+            }
+            LONG_LEASE => observations.long_renewals.push(Instant::now()),
+            _ => observations.short_renewals.push(Instant::now()),
         }
     }
 

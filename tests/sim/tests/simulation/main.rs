@@ -172,8 +172,8 @@ fn a_busy_machine_keeps_its_leader() {
 fn a_healthy_majority_serves_while_faults_last() {
     // With seed 48, each probe of a low-bandwidth link takes seconds. With 114, a lease renewal
     // waits for a quorum for longer than the lease's remaining TTL. With 210, the leader has a slow
-    // link and a broken one.
-    for seed in (0..6).chain([48, 114, 210]) {
+    // link and a broken one. With 134, the log of a follower stalls.
+    for seed in (0..6).chain([48, 114, 134, 210]) {
         // `--outage` chooses its own duration.
         let ignored_seconds = 0;
         let outcome = run_with_flags(seed, ignored_seconds, &["--outage"]);
