@@ -232,11 +232,13 @@ impl Standby {
     fn describe_progress(&self, source: &str) -> String {
         let revision = self.revision;
         let behind = match self.source_revision {
-            // The source's last known revision is stale while the standby cannot follow. It is then
-            // shown only if it proves a lag, because "0 behind" would mislead.
-            Some(source_revision) if self.error.is_none() || source_revision > revision => {
-                format!(" {} behind,", (source_revision - revision).max(0))
+            // The difference is no number of writes, because revisions may have been skipped.
+            Some(source_revision) if source_revision > revision => {
+                format!(" behind revision {source_revision},")
             }
+            // The source's last known revision is stale while the standby cannot follow, so "0
+            // behind" would mislead.
+            Some(_) if self.error.is_none() => " 0 behind,".to_owned(),
             _ => String::new(),
         };
 

@@ -1,8 +1,10 @@
-//! Recognizes the revisions that a restore or a recovery has skipped.
+//! Recognizes the revisions that were skipped, and counts those that were not.
 //!
 //! Every ordinary revision has a record, so a skip shows as a gap in the history. Nothing else has
 //! to be stored, and backups, archives and standbys carry the gap along. The last revision of a gap
 //! is the one at which the new cluster began, so it does not count as skipped.
+
+use std::ops::Range;
 
 use kv_core::{State, internals::SkipTarget};
 
@@ -39,17 +41,85 @@ pub fn end_of_skip_for_watch(store: &Store, revision: i64) -> Result<Option<i64>
     Ok(end_of_skip(store, last_seen)?.filter(|end| *end > revision))
 }
 
-/// The number of revisions that are not compacted. After a skip, only those since the skip count.
+/// The number of revisions that are neither compacted nor skipped. Blocks.
 pub fn count_kept_revisions(store: &Store) -> u64 {
-    let oldest = store.compacted().max(0);
-    let revision = store.revision();
+    let runs = kept_runs(store).into_iter();
+    runs.map(|run| run.end.abs_diff(run.start)).sum()
+}
 
-    // Looks back twice as far each time, which misses only a skip that is shorter than the history
-    // after it.
-    let probes = (16..62).map(|exponent| revision - (1 << exponent));
-    let first = probes
-        .take_while(|probe| *probe > oldest)
-        // The store reports its own faults.
-        .find_map(|probe| end_of_skip(store, probe).ok().flatten());
-    revision.abs_diff(first.unwrap_or(oldest))
+/// The revision that `count` revisions follow, without the skipped ones. `None` if there are not
+/// that many after the compacted revision. Blocks.
+pub fn revision_before_last(store: &Store, mut count: i64) -> Option<i64> {
+    for run in kept_runs(store).into_iter().rev() {
+        if count <= run.end - run.start {
+            return Some(run.end - count);
+        }
+        count -= run.end - run.start;
+    }
+    None
+}
+
+/// The runs of consecutive revisions, oldest first. Each has those after its `start`, up to and
+/// including its `end`.
+fn kept_runs(store: &Store) -> Vec<Range<i64>> {
+    // The store reports its own faults.
+    let end_of_skip = |revision| end_of_skip(store, revision).ok().flatten();
+    split_at_skips(store.compacted().max(0)..store.revision(), end_of_skip)
+}
+
+/// Looks ahead twice as far each time, which misses only a skip that is shorter than the run before
+/// it, and so takes that run for at most twice as long.
+fn split_at_skips(all: Range<i64>, end_of_skip: impl Fn(i64) -> Option<i64>) -> Vec<Range<i64>> {
+    let mut runs = Vec::new();
+    let mut start = all.start;
+    loop {
+        let skip = (0..62)
+            .map(|exponent| start + (1 << exponent))
+            .take_while(|probe| *probe < all.end)
+            .find_map(|probe| Some((probe, end_of_skip(probe)?)));
+        let Some((mut skipped, next_start)) = skip else {
+            runs.push(start..all.end.max(start));
+            return runs;
+        };
+
+        let mut end = start;
+        while skipped - end > 1 {
+            let middle = end.midpoint(skipped);
+            if end_of_skip(middle) == Some(next_start) {
+                skipped = middle;
+            } else {
+                end = middle;
+            }
+        }
+        runs.push(start..end);
+        start = next_start;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn runs_are_found_between_skips_that_are_longer(
+            lengths in prop::collection::vec((1..5000_i64, 10_000..1_i64 << 45), 1..8),
+        ) {
+            let mut runs = Vec::new();
+            let mut start = 0;
+            for (written, skipped) in lengths {
+                runs.push(start..start + written);
+                start += written + skipped;
+            }
+            let end_of_skip = |revision| {
+                let mut gaps = runs.array_windows().map(|[run, next]| run.end + 1..next.start);
+                gaps.find(|gap| gap.contains(&revision)).map(|gap| gap.end)
+            };
+
+            let all = 0..runs[runs.len() - 1].end;
+            prop_assert_eq!(&split_at_skips(all, end_of_skip), &runs);
+        }
+    }
 }

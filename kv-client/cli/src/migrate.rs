@@ -733,10 +733,8 @@ impl CopyProgress {
     }
 
     fn show(&mut self, copied_revision: i64, source_revision: i64) {
-        let text = format!(
-            "revision {copied_revision}, {} behind etcd",
-            (source_revision - copied_revision).max(0)
-        );
+        let source_revision = source_revision.max(copied_revision);
+        let text = format!("revision {copied_revision} of {source_revision}");
         if self.bar.is_hidden() && self.last_printed_at.elapsed() > PROGRESS_LINE_INTERVAL {
             self.last_printed_at = Instant::now();
             errln!("{text}");

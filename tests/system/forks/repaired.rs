@@ -84,7 +84,7 @@ impl ForkedCluster {
     /// output.
     async fn wait_for_fork_status(&self, index: usize) -> String {
         let name = &self.fixture.cluster.members[self.intact].name;
-        let intact_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
+        let intact_side = format!("- {name} at revision 7: 3 keys");
         let status = eventually("both sides of the fork", || async {
             let status = self
                 .fixture
@@ -107,10 +107,7 @@ impl ForkedCluster {
             status.contains(&format!("after revision {COMMON_REVISION}.")),
             "{status}"
         );
-        assert!(
-            status.contains("at revision 7: 4 keys, 3 revisions since the fork"),
-            "{status}"
-        );
+        assert!(status.contains("at revision 7: 4 keys"), "{status}");
         assert_eq!(status.matches("error:").count(), 1, "{status}");
         assert_eq!(status.matches("member remove").count(), 1, "{status}");
         status

@@ -131,7 +131,7 @@ paths:
         - {$ref: "#/components/parameters/If-Match"}
         - name: ttl
           in: query
-          description: "Delete the key after this time, such as `30s` or `1h`. It gets a new lease, whose ID is in the header `Quorate-Lease`. The next write of the key with `ttl` revokes that lease, unless it has other keys."
+          description: "Delete the key after this time, such as `30s` or `1h`. It gets a new lease, whose ID is in the header `Quorate-Lease`. The next write or deletion of the key ends that lease, unless it has other keys."
           schema: {type: string}
         - name: If-None-Match
           in: header
@@ -1133,7 +1133,7 @@ components:
       description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release. `prefix_quota_exceeded`: the message names the prefix and its limit."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     HistoryCompacted:
-      description: "`history_compacted`: the message names the oldest revision left. `time_unknown`: the revision of that time is not known."
+      description: "`history_compacted`: the message names the oldest revision left, or the one that was skipped. `time_unknown`: the revision of that time is not known."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     TimeUnknown:
       description: "`time_unknown`: the revision of that time is compacted, or has no recorded time. The message names the oldest known time."

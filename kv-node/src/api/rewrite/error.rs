@@ -38,6 +38,10 @@ pub(super) enum RewriteError {
     Compacted {
         oldest: i64,
     },
+    /// The rewrite needs a revision that was skipped.
+    Skipped {
+        revision: i64,
+    },
     TooLarge,
     /// Not all members support this request yet.
     NotUpgraded,
@@ -96,6 +100,10 @@ impl From<RewriteError> for Problem {
                 );
                 Problem::history_compacted(message)
             }
+            RewriteError::Skipped { revision } => Problem::history_compacted(format!(
+                "{}: revision {revision} was skipped when the cluster continued from an earlier copy",
+                messages::HISTORY_COMPACTED
+            )),
             RewriteError::TooLarge => too_large(),
             RewriteError::NotUpgraded => Problem::not_upgraded(NOT_UPGRADED),
         }

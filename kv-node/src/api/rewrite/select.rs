@@ -104,10 +104,10 @@ impl CandidateFinder<'_> {
     fn require_available_revision(&self, revision: i64) -> Result<(), RewriteError> {
         if revision > self.current_revision {
             Err(Error::FutureRevision.into())
-        } else if revision < self.store.compacted()
-            || skipped::end_of_skip(self.store, revision)?.is_some()
-        {
+        } else if revision < self.store.compacted() {
             Err(Error::Compacted.into())
+        } else if skipped::end_of_skip(self.store, revision)?.is_some() {
+            Err(RewriteError::Skipped { revision })
         } else {
             Ok(())
         }

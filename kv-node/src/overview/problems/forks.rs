@@ -88,21 +88,16 @@ impl<'a> ForkSide<'a> {
         input.is_majority(ids()) && supporting_voters.count() > voters.count() / 2
     }
 
-    /// For example, `n1 and n2 at revision 40: 31 keys, 28 revisions since the fork, lineage 3f…`.
-    fn describe(&self, input: &DiagnosisInput<'_>, common_revision: Option<i64>) -> String {
+    /// For example, `n1 and n2 at revision 40: 31 keys, lineage 3f…`.
+    fn describe(&self, input: &DiagnosisInput<'_>) -> String {
         let revision = self.newest.node.revision;
         let keys = usize::try_from(self.newest.node.keys).unwrap_or(usize::MAX);
-        let since_fork = common_revision
-            .and_then(|common_revision| usize::try_from(revision - common_revision).ok());
-        let since_fork = since_fork
-            .map(|since_fork| format!(", {} since the fork", count(since_fork, "revision")));
         let lineage = log_summary(self.newest).and_then(|log| log.lineage);
 
         format!(
-            "{} at revision {revision}: {}{}{}",
+            "{} at revision {revision}: {}{}",
             input.format_names(self.ids()),
             count(keys, "key"),
-            since_fork.unwrap_or_default(),
             lineage
                 .map(|id| format!(", lineage {id:x}"))
                 .unwrap_or_default(),
@@ -204,7 +199,7 @@ fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // Clients print the remedy as one paragraph, but each item of the evidence on a line of its
     // own.
     let finding = Finding::error(Code::HistoryForked, text, fix)
-        .with_evidence(sides().map(|side| side.describe(input, common_revision)))
+        .with_evidence(sides().map(|side| side.describe(input)))
         .with_evidence(choices)
         .with_evidence([key_copy_steps(common_revision)]);
     Some(if has_majority {

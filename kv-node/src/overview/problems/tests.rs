@@ -762,8 +762,8 @@ fn a_fork_is_explained_with_the_commands_for_both_sides() {
 
     let lines = fixture.findings().remove(0).evidence;
     let expected = [
-        "n0 and n1 at revision 104: 5 keys, 2 revisions since the fork",
-        "n2 at revision 105: 5 keys, 3 revisions since the fork",
+        "n0 and n1 at revision 104: 5 keys",
+        "n2 at revision 105: 5 keys",
         "aside, run `quorate member remove 2` and `quorate member add n2 --peer-urls http://n2:2380`",
         "`quorate recover DATA_DIR --lost 0,1 --into NEW_DIR` on n2",
         "--keys-since 103`",

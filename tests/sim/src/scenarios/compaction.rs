@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use kv_core::{
-    Command, StandbyChange,
+    Command, Source, StandbyChange,
     internals::{Quota, QuotaChange, RevisionSkip, SkipTarget},
 };
+use kv_store::internals::skipped::count_kept_revisions;
 use tokio::time::{advance, sleep};
 
 use super::{RunningNode, TestCluster, process::simulate_within, wait_until};
@@ -83,6 +84,24 @@ fn a_store_keeps_as_much_history_as_fits() {
     });
 }
 
+/// Skips revisions, and returns the revision at which that ends.
+async fn skip_revisions(server: &RunningNode) -> i64 {
+    let store = server.node.store();
+    server
+        .execute(Command::Standby(StandbyChange::redirect(Source::fenced(
+            1, 0,
+        ))))
+        .await;
+    let revision = store.revision() + 10 * SkipTarget::FALLBACK_REVISIONS;
+    for change in [
+        StandbyChange::Copy(RevisionSkip::KeepHistory.copy_to(revision)),
+        StandbyChange::Promote { id: 0, revision },
+    ] {
+        server.execute(Command::Standby(change)).await;
+    }
+    revision
+}
+
 #[test]
 fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
     simulate_within(YEAR, async |world| {
@@ -90,16 +109,7 @@ fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
         let cluster = TestCluster::new(world, 1, 1).with_flags(&flags);
         let server = cluster.bootstrap().await.remove(0);
         let store = server.node.store();
-
-        // A recovery leaves the cluster in this state.
-        let pending_skip = StandbyChange::Begin(RevisionSkip::KeepHistory.source());
-        server.execute(Command::Standby(pending_skip)).await;
-        wait_until("the skip", || {
-            store.revision() > SkipTarget::FALLBACK_REVISIONS
-                && store.with_state(|state| state.source().is_none())
-        })
-        .await;
-        let end_of_skip = store.revision();
+        let end_of_skip = skip_revisions(&server).await;
 
         for write in 1..=100 {
             let revision = write_one_percent(&server).await;
@@ -112,6 +122,29 @@ fn skipped_revisions_do_not_enlarge_the_steps_of_a_compaction() {
             );
         }
         assert!(store.compacted() > end_of_skip);
+    });
+}
+
+#[test]
+fn a_retention_by_number_counts_the_revisions_on_both_sides_of_a_skip() {
+    simulate_within(YEAR, async |world| {
+        let flags = "--auto-compaction-mode=revision --auto-compaction-retention=10";
+        let cluster = TestCluster::new(world, 1, 1).with_flags(flags);
+        let server = cluster.bootstrap().await.remove(0);
+        let store = server.node.store();
+
+        let mut revisions = Vec::new();
+        for _ in 0..3 {
+            skip_revisions(&server).await;
+            for _ in 0..4 {
+                revisions.push(write_one_percent(&server).await);
+            }
+        }
+        skip(HOUR).await;
+
+        wait_until("a compaction", || store.compacted() > 0).await;
+        assert_eq!(store.compacted(), revisions[1]);
+        assert_eq!(count_kept_revisions(store), 10);
     });
 }
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use kv_core::{Command, Compact};
+use kv_store::internals::skipped;
 use tokio::time::Instant;
 
 use self::observed::{ObservedRevisions, SAMPLES_FILE};
@@ -177,7 +178,11 @@ impl Compactor {
     /// The latest revision to which the retention allows a compaction, if any is known.
     async fn oldest_revision_to_keep(&self) -> Option<i64> {
         let period = match self.retention {
-            Retention::Revisions(count) => return Some(self.node.store().revision() - count),
+            Retention::Revisions(count) => {
+                let store = self.node.store().clone();
+                let found = spawn_blocking(move || skipped::revision_before_last(&store, count));
+                return found.await.ok()?;
+            }
             Retention::Period(period) => period,
         };
 
