@@ -171,8 +171,8 @@ impl MutexGuard {
         lock_queue::compare_entry_exists(&self.entry)
     }
 
-    /// The fencing token: larger than that of every earlier holder. After a restore from a backup,
-    /// that holds only if the restore has skipped revisions, as with `--skip-revisions`.
+    /// The fencing token: larger than that of every earlier holder. That also holds after a
+    /// restore, unless it was told not to skip revisions.
     pub fn revision(&self) -> i64 {
         self.entry.create_revision
     }

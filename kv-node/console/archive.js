@@ -25,7 +25,7 @@ const LAG_SHOWN_MS = 1000;
 const LAG_WARNING_MS = 10_000;
 
 /** The flags of a suggested restore command. */
-export const RESTORE_FLAGS = "--data-dir DIR --skip-revisions";
+export const RESTORE_FLAGS = "--data-dir DIR";
 
 /**
  * The card for the archive.

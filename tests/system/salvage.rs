@@ -117,9 +117,11 @@ impl Fixture {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Restores `out.db` into a data directory, and starts a node on it.
+    /// Restores `out.db` with its revision into a data directory, and starts a node on it.
     async fn restore(&self, data_dir: &str) -> Process {
-        self.run(&format!("snapshot restore out.db --data-dir {data_dir}"));
+        self.run(&format!(
+            "snapshot restore out.db --skip-revisions=false --data-dir {data_dir}"
+        ));
         self.start(data_dir, NO_FLAGS).await
     }
 

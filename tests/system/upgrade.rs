@@ -46,10 +46,12 @@ async fn start_one_node(dir: &Path, peer_url: &str) -> UpgradedCluster {
     node
 }
 
-/// Creates the data directory of the node `name` in `dir`, from a backup or an archive.
+/// Creates the data directory of the node `name` in `dir`, from a backup or an archive. It keeps
+/// its revision, which the recorded responses contain.
 fn restore_one_node(dir: &Path, source: &str, name: &str) {
     let mut restore = quorate();
     restore.args(["snapshot", "restore", source, "--data-dir", name]);
+    restore.arg("--skip-revisions=false");
     restore.current_dir(dir).run().assert_success();
 }
 

@@ -110,6 +110,7 @@ pub mod internals {
     pub use crate::segment::WriterIdentity;
     pub use crate::shipper::MISSING_ENCRYPTION_KEY;
     pub use crate::successor::Fence;
+    pub use crate::timeline_selection::highest_revision;
     // The timeline that becomes the default for restores once it has a full backup.
     pub use crate::timeline_selection::upcoming_timeline;
 }

@@ -19,6 +19,9 @@ pub struct ParentHistory {
     pub lineage: Option<Lineage>,
     /// The revision that was restored.
     pub revision: i64,
+    /// The highest revision that the archive had, in any timeline; 0 if that is unknown.
+    #[serde(default)]
+    pub issued_revision: i64,
 }
 
 impl ParentHistory {

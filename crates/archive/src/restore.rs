@@ -395,12 +395,14 @@ impl Restored {
             .chain(self.records.items().map(|record| Ok(record?)))
     }
 
-    /// The history that a cluster continues if it is restored from this state.
+    /// The history that a cluster continues if it is restored from this state. `issued_revision` is
+    /// the highest revision in the archive.
     #[doc(hidden)]
-    pub fn parent(&self) -> ParentHistory {
+    pub fn parent(&self, issued_revision: i64) -> ParentHistory {
         ParentHistory {
             lineage: self.lineage.clone(),
             revision: self.reached.revision,
+            issued_revision,
         }
     }
 

@@ -31,8 +31,8 @@ pub enum Successor {
 }
 
 impl Successor {
-    /// The source that a cluster with this revision and source must adopt to be fenced; `None` if
-    /// it needs no change.
+    /// The source that a cluster with this source must adopt to be fenced; `None` if it needs no
+    /// change. `revision` is the one at which its lineage began, or without one the current one.
     pub fn fence(self, revision: i64, source: Option<Source>) -> Option<Source> {
         match self {
             Successor::Waiting { cluster_id, token } => {

@@ -38,54 +38,50 @@ impl Archive {
         Ok(timelines)
     }
 
-    /// Marks all timelines from epochs before that of `revision` as replaced by this cluster.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Store`].
-    pub async fn replace_earlier(
-        &self,
-        cluster_id: u64,
-        revision: i64,
-    ) -> Result<(), ArchiveError> {
-        let lineage = None;
-        self.mark_ancestors_replaced(cluster_id, lineage, Epoch::from_revision(revision))
-            .await
-    }
-
-    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was
-    /// meant to replace. Without a `lineage`, the epoch alone decides.
+    /// Marks the timelines that a forced promotion of this cluster was meant to replace. Without a
+    /// `lineage`, the epoch of the cluster's `revision` alone decides.
     #[doc(hidden)]
     pub async fn mark_ancestors_replaced(
         &self,
         cluster_id: u64,
         lineage: Option<&Lineage>,
-        epoch: Epoch,
+        revision: i64,
     ) -> Result<(), ArchiveError> {
         // Only a forced promotion replaces timelines, and none has happened in the first epoch. A
         // lineage that did not begin with a forced fork is that of a restored cluster, which has
         // only inherited its epoch. The exception is a lineage that got its ID when it already had
         // data (`may_have_another_id`), because its ancestors do not show how it began.
         // A restore that skips revisions is recognized by its epoch.
-        let nearest_fork = lineage.and_then(|lineage| lineage.ancestors.first());
-        let began_by_force = nearest_fork.is_some_and(|fork| fork.is_forced);
+        let epoch = Epoch::from_revision(revision);
         let is_origin_known =
             epoch.follows_skip() || lineage.is_some_and(|lineage| !lineage.may_have_another_id());
-        let is_restored = is_origin_known && !began_by_force;
-        if epoch == Epoch::FIRST || is_restored {
-            return Ok(());
-        }
+        let takeover_revision = match lineage {
+            Some(lineage) if lineage.began_by_force() => lineage.since,
+            _ if epoch == Epoch::FIRST || is_origin_known => return Ok(()),
+            _ => epoch.first_revision(),
+        };
 
         for timeline in self.timelines().await? {
-            if timeline.replaced_by.is_none() && is_replaced_by_force(&timeline, lineage, epoch) {
+            if timeline.replaced_by.is_none()
+                && is_replaced_by_force(&timeline, lineage, takeover_revision)
+            {
                 let successor = Successor::Forced {
                     cluster_id,
-                    revision: epoch.first_revision(),
+                    revision: takeover_revision,
                 };
                 self.set_successor(timeline.number, Some(successor)).await?;
             }
         }
         Ok(())
     }
+}
+
+/// The highest revision that any of these timelines has reached, or 0.
+pub fn highest_revision(timelines: &[Timeline]) -> i64 {
+    let heads = timelines
+        .iter()
+        .filter_map(|timeline| timeline.head.as_ref());
+    heads.map(|head| head.to.revision).max().unwrap_or(0)
 }
 
 /// The timeline that takes the place of the default one as soon as it has a full backup.
@@ -272,21 +268,22 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, history_starts: &BTreeMap<u32, u3
         .as_ref()
         .is_some_and(|head| head.newest_seen >= history_starts[&later.number]);
     let is_superseded = !has_kept_running && later_lineage.may_descend_from(earlier_lineage);
-    // `since` is the revision at which the lineage got its ID.
-    let later_epoch = Epoch::from_revision(later_lineage.since);
-    !is_superseded && !is_replaced_by_force(earlier, Some(later_lineage), later_epoch)
+    !is_superseded && !is_replaced_by_force(earlier, Some(later_lineage), later_lineage.since)
 }
 
-/// Whether a cluster with the lineage `successor` in `epoch` has replaced the timeline's cluster by
-/// force. If either lineage is unknown, the epochs alone decide.
-fn is_replaced_by_force(timeline: &Timeline, successor: Option<&Lineage>, epoch: Epoch) -> bool {
-    let is_earlier = timeline
-        .head
-        .as_ref()
-        .is_some_and(|head| Epoch::from_revision(head.to.revision) < epoch);
+/// Whether a cluster with the lineage `successor` has replaced the timeline's cluster by force. If
+/// either lineage is unknown, the revision at which it took over alone decides.
+fn is_replaced_by_force(
+    timeline: &Timeline,
+    successor: Option<&Lineage>,
+    takeover_revision: i64,
+) -> bool {
+    let Some(head) = &timeline.head else {
+        return false;
+    };
     match (successor, timeline.lineage()) {
-        (Some(successor), Some(lineage)) => is_earlier && successor.replaces(lineage),
-        _ => is_earlier,
+        (Some(successor), Some(lineage)) => successor.replaces(lineage),
+        _ => head.to.revision < takeover_revision,
     }
 }
 

@@ -114,9 +114,8 @@ impl Command {
         let without_caller = self.bare();
         match without_caller {
             Command::Put(_) | Command::LeaseGrant(_) => true,
-            // A standby cluster grows by copying revisions from its primary. The exception is the
-            // change with which a forced promotion skips revision numbers (`is_era_start`): it
-            // stores no key, and a full standby must allow it.
+            // A standby cluster grows by copying revisions from its primary. The exception is in
+            // the logs of earlier releases, whose forced promotions did not clear the alarm.
             Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era_start(),
             Command::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
             // They free space, or leave the amount of data as it is.

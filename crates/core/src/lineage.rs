@@ -8,6 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::role::Epoch;
+
 /// The number of ancestors that are kept. It is limited because every segment of an archive repeats
 /// the list.
 const ANCESTORS_MAX: usize = 16;
@@ -139,13 +141,25 @@ impl Lineage {
         may_intersect(&self.ancestry_ids(any_fork), &other.ancestry_ids(any_fork))
     }
 
+    /// Whether this lineage began with a forced promotion, which skipped to [`Lineage::since`].
+    pub fn began_by_force(&self) -> bool {
+        self.ancestors.first().is_some_and(|fork| fork.is_forced)
+    }
+
     /// Whether this lineage began with a forced promotion that was meant to replace `other`, or a
     /// common ancestor. A restore replaces nothing.
+    ///
+    /// Skips follow the clock, so `since` shows which of two lineages began later. A restored or
+    /// recovered cluster stands in for its ancestors only if it has skipped: otherwise it may have
+    /// been restored after the promotion.
     pub fn replaces(&self, other: &Lineage) -> bool {
-        let ids = self.ancestry_ids(|fork| fork.is_forced);
-        // The first ID is this lineage's own. There are more only if its nearest fork was forced.
-        let began_by_force = ids.len() > 1;
-        began_by_force && may_intersect(&ids, &other.ancestry_ids(|fork| fork.is_forced))
+        let has_other_skipped = Epoch::from_revision(other.since).follows_skip()
+            && (other.ancestors.first()).is_some_and(|fork| fork.revision < other.since);
+        let other_ids = other.ancestry_ids(|fork| fork.is_forced || has_other_skipped);
+
+        self.began_by_force()
+            && other.since < self.since
+            && may_intersect(&self.ancestry_ids(|fork| fork.is_forced), &other_ids)
     }
 
     /// The IDs of this lineage and of its ancestors, up to the first fork that fails `condition`.
@@ -193,12 +207,14 @@ mod tests {
     #[test]
     fn forced_promotion_replaces_related_histories_but_a_restore_does_not() {
         let original = Lineage::new(1, 1);
-        let [promoted, rival] = [2, 3].map(|id| fork(id, &original, 50, FORCED_PROMOTION));
+        let promoted = fork(2, &original, 50, FORCED_PROMOTION);
+        let rival = fork(3, &original, 80, FORCED_PROMOTION);
         let restored = fork(4, &promoted, 70, RESTORE);
 
         assert!(promoted.replaces(&original) && rival.replaces(&promoted));
         assert!(
             !original.replaces(&promoted)
+                && !promoted.replaces(&rival)
                 && !restored.replaces(&original)
                 && !restored.replaces(&promoted)
         );
@@ -217,6 +233,21 @@ mod tests {
                 .forked_from(None, 9, FORCED_PROMOTION)
                 .replaces(&original)
         );
+    }
+
+    #[test]
+    fn forced_promotion_replaces_a_related_cluster_that_skipped_before_it() {
+        let original = Lineage::new(1, 1);
+        let unrelated = Lineage::new(9, 1);
+        let skip = |id, parent, since, is_forced| {
+            Lineage::new(id, Epoch(20).first_revision() + since).forked_from(parent, 50, is_forced)
+        };
+        let promoted = skip(2, Some(&original), 2000, FORCED_PROMOTION);
+
+        assert!(promoted.replaces(&skip(3, Some(&original), 1000, RESTORE)));
+        assert!(!promoted.replaces(&skip(3, Some(&original), 3000, RESTORE)));
+        assert!(!promoted.replaces(&skip(3, Some(&unrelated), 1000, RESTORE)));
+        assert!(!promoted.replaces(&skip(3, None, 1000, RESTORE)));
     }
 
     #[test]

@@ -11,13 +11,13 @@ const NO_CUTOVER: u64 = 0;
 /// The `Source::cluster_id` of a standby that has not reached its source yet.
 const UNKNOWN_CLUSTER_ID: u64 = 0;
 
-/// The number of a span of `ERA_REVISIONS` revisions. Each forced promotion skips to the beginning
-/// of a later epoch.
+/// The number of a span of `ERA_REVISIONS` revisions. A later epoch proves a skip, but a skip can
+/// stay in its epoch. Where lineages are known, they decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub i64);
 
 impl Epoch {
-    /// The epoch of a cluster that was never promoted by force.
+    /// The epoch of a cluster that has never skipped revisions.
     pub const FIRST: Epoch = Epoch(0);
 
     /// The epoch of a revision.
@@ -25,7 +25,7 @@ impl Epoch {
         Epoch(revision / ERA_REVISIONS)
     }
 
-    /// The revision to which a forced promotion skips.
+    /// The revision with which the epoch begins.
     pub fn first_revision(self) -> i64 {
         self.0 * ERA_REVISIONS
     }

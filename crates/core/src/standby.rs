@@ -7,8 +7,8 @@
 //!
 //! A *promotion* makes the standby the primary, and a *cutover* is one attempt at it. A planned
 //! promotion first *fences* the old primary, which stops accepting writes for its successor. A
-//! forced promotion proceeds without the old primary, and skips to the next *epoch*, a later range
-//! of revisions. The old primary has then *diverged*: it may have writes that its successor lacks.
+//! forced promotion proceeds without the old primary, and skips the revisions that it may have
+//! issued. The old primary has then *diverged*: it may have writes that its successor lacks.
 
 use std::collections::BTreeMap;
 
@@ -30,9 +30,7 @@ pub struct Source {
     pub cutover: u64,
 }
 
-/// The number of revisions in an *era*. A forced promotion skips to the next multiple of it, which
-/// makes clients read everything again. If two clusters both accept writes, the one in the later
-/// era has replaced the other.
+/// The number of revisions in an *era*, or *epoch*. Only a skip takes a cluster to a later one.
 pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The `backup_revision` of a cluster that was replaced by force.
@@ -72,7 +70,7 @@ impl Source {
 
     /// The source of a cluster that `successor` has replaced by force. It may have writes that the
     /// successor lacks, so it cannot follow.
-    pub fn diverged(successor: u64) -> Source {
+    pub const fn diverged(successor: u64) -> Source {
         Source {
             cluster_id: successor,
             backup_revision: DIVERGED_SENTINEL,
@@ -142,18 +140,16 @@ pub struct Copied {
 }
 
 impl Copied {
-    /// Skips to the beginning of an era, see [`ERA_REVISIONS`], and compacts all history.
-    pub fn era(number: i64) -> Copied {
-        Copied {
-            revision: number * ERA_REVISIONS,
-            compacted: number * ERA_REVISIONS,
-            ..Copied::default()
-        }
-    }
-
-    /// Whether it is the result of [`Copied::era`].
+    /// Whether it skips to the beginning of an era and compacts all history, as the forced
+    /// promotions of releases up to 0.1.6 do.
     pub(crate) fn is_era_start(&self) -> bool {
-        self.revision >= ERA_REVISIONS && *self == Copied::era(self.revision / ERA_REVISIONS)
+        let era_start = self.revision / ERA_REVISIONS * ERA_REVISIONS;
+        let skip = Copied {
+            revision: era_start,
+            compacted: era_start,
+            ..Copied::default()
+        };
+        era_start > 0 && *self == skip
     }
 }
 

@@ -71,12 +71,14 @@ pub(crate) enum SnapshotAction {
 
 impl SnapshotAction {
     /// Selects the behavior of etcdctl, on which etcd's disaster procedures rely: a member without
-    /// a quorum can be backed up, and the restore of a missing file leaves nothing behind.
+    /// a quorum can be backed up, a restore continues at the backup's revision, and the restore of
+    /// a missing file leaves nothing behind.
     pub(crate) fn use_etcdctl_defaults(&mut self) {
         match self {
             SnapshotAction::Basic(SnapshotCommand::Save { allow_stale, .. }) => *allow_stale = true,
             SnapshotAction::Basic(SnapshotCommand::Restore(restore)) => {
                 restore.must_exist.get_or_insert(false);
+                restore.keeps_revision_by_default = true;
             }
             _ => {}
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kv_archive::is_archive_url;
 use kv_core::{
     StandbyChange,
-    internals::{Epoch, Promotion},
+    internals::{Epoch, Lineage, Promotion},
 };
 use kv_process::{errln, internals::EscapeControls, time};
 use kv_proto::{
@@ -115,28 +115,33 @@ impl Session {
             let cutover_id = u64::from(rand::random::<u32>()) + 1;
             Promotion::Planned(cutover_id)
         };
-        let after = self.promote(promotion).await?;
+        let (after, lineage) = self.promote(promotion).await?;
         if after.source.is_some() {
             let is_fenced = report.state() == Some(StandbyState::Fenced);
             return Err(self.promotion_failure(*force, is_fenced).await?);
         }
 
-        // Revisions are divided into epochs, and only a forced promotion skips to a later one.
-        let epoch = Epoch::from_revision(after.revision);
-        if epoch <= Epoch::from_revision(before.revision) {
+        // A forced promotion begins a lineage, and a planned one counts up in the existing one.
+        let forced_at = match lineage {
+            Some(lineage) => {
+                (lineage.began_by_force() && lineage.promotions == 0).then_some(lineage.since)
+            }
+            None => (Epoch::from_revision(after.revision) > Epoch::from_revision(before.revision))
+                .then_some(after.revision),
+        };
+        let Some(first_revision) = forced_at else {
             print(
                 "Promoted: this cluster accepts writes, and has all data from the old primary, which now rejects writes.\n",
             )?;
             return Ok(Exit::Ok);
-        }
+        };
 
-        self.print_forced_promotion(epoch).await
+        self.print_forced_promotion(first_revision).await
     }
 
-    async fn print_forced_promotion(&self, epoch: Epoch) -> CommandResult {
+    async fn print_forced_promotion(&self, first_revision: i64) -> CommandResult {
         print(format!(
-            "Promoted by force: this cluster accepts writes from revision {} on. Stop the other cluster, or keep its clients away from it.\n",
-            epoch.first_revision()
+            "Promoted by force: this cluster accepts writes from revision {first_revision} on. Stop the other cluster, or keep its clients away from it.\n"
         ))?;
 
         // The promotion has already succeeded, so a failure to read the reason is ignored.
@@ -154,19 +159,24 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    /// Asks for a promotion, and shows its progress until it has ended.
-    async fn promote(&self, promotion: Promotion) -> Result<ReplicationState, Failure> {
+    /// Asks for a promotion, and shows its progress until it has ended. Also returns the cluster's
+    /// lineage at that point, if it has one.
+    async fn promote(
+        &self,
+        promotion: Promotion,
+    ) -> Result<(ReplicationState, Option<Lineage>), Failure> {
         let cutover = StandbyChange::Cutover { id: promotion.id() }
             .to_bytes()
             .expect("it is small");
         let mut state = self.client.change_standby(cutover.into()).await?;
         errln!("Waiting for the last writes of the primary");
 
+        let mut history = None;
         let mut last_line = String::new();
         let mut last_progress_at = Instant::now();
         while state.has_cutover {
             tokio::time::sleep(POLL_INTERVAL).await;
-            state = self.client.standby().await.map_err(|error| {
+            (history, state) = self.client.standby_and_history().await.map_err(|error| {
                 Failure::new(
                     Exit::OutcomeUnknown,
                     format!("outcome unknown: {error}"),
@@ -187,7 +197,8 @@ impl Session {
                 }
             }
         }
-        Ok(state)
+        let lineage = history.and_then(|json| serde_json::from_slice(&json).ok());
+        Ok((state, lineage))
     }
 
     /// The leader's report on the standby, or `None` if it has none.
@@ -277,12 +288,11 @@ fn describe_progress(report: &StandbyStatus) -> String {
 
 /// What a forced promotion would lose.
 fn describe_data_loss(report: &StandbyStatus) -> String {
-    let lag_note = match report
-        .source_revision
-        .map_or(0, |source| source - report.revision)
-    {
-        ..=0 => String::new(),
-        behind => format!("; it is known to have {behind} more"),
+    let lag_note = match report.source_revision {
+        Some(reached) if reached > report.revision => {
+            format!("; it is known to have reached revision {reached}")
+        }
+        _ => String::new(),
     };
 
     let source_url = report.of.as_deref();

@@ -196,7 +196,7 @@ pub enum DirError {
     /// The directory belongs to etcd.
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
-         quorate snapshot restore {quoted_path} --data-dir NEW-DIR --skip-revisions (all members of a cluster must restore the same copy)",
+         quorate snapshot restore {quoted_path} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
         quoted_path = kv_process::internals::shell_quote(.0)
     )]
     Etcd(PathBuf),

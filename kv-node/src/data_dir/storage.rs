@@ -107,14 +107,14 @@ pub enum StorageError {
     #[error(
         "the store of this node is damaged or missing, its log does not go back far enough to rebuild it, \
          and there is no other member to copy it from. {SALVAGE_HINT}. Move the data directory aside, and restore that or \
-         another backup (`quorate snapshot restore --skip-revisions`)"
+         another backup (`quorate snapshot restore`)"
     )]
     StoreLost,
     /// The store has lost some of its keys, and neither the log nor a peer can supply them. The
     /// text describes the damage.
     #[error(
         "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left unchanged. \
-         {SALVAGE_HINT}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore --skip-revisions`)"
+         {SALVAGE_HINT}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore`)"
     )]
     StoreDamaged(String),
     /// The store does not say which entry it has applied last.

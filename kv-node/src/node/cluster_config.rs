@@ -22,7 +22,7 @@ use crate::format::{
 
 /// Timeout for applying an entry. It is long because entries can be large, and no client waits for
 /// them.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the cluster has not applied a change of its configuration or its role.
 #[derive(Debug, thiserror::Error)]
@@ -98,14 +98,18 @@ impl AppliedClusterConfig {
     /// since `self` was read, as it does when the cluster is promoted.
     pub(crate) fn prepare_fence(&self, role: Role, fence: Command) -> Amendment {
         self.prepare_amendment_with_command(Some(fence), |cluster_config| {
-            // Clear the fields that remain from the cluster's last promotion: whether it was being
-            // forced, and the revision to fall back to while a full backup was copied.
             if role == Role::Primary {
-                cluster_config.is_forcing = false;
-                cluster_config.fallback = None;
+                forget_last_promotion(cluster_config);
             }
         })
     }
+}
+
+/// Clears the fields that remain from a primary's last promotion: whether it was being forced, and
+/// the revision to fall back to while a full backup was copied.
+pub(super) fn forget_last_promotion(cluster_config: &mut ClusterConfig) {
+    cluster_config.is_forcing = false;
+    cluster_config.fallback = None;
 }
 
 /// Wraps a standby change in a command that the node itself issues.
@@ -155,16 +159,25 @@ impl Node {
         change: StandbyChange,
         amend: impl FnOnce(&mut ClusterConfig),
     ) -> Result<(), ConfigChangeError> {
+        let log_command = self.prepare_standby_change(change, amend);
+        self.propose_and_wait_in_term(term, &log_command).await
+    }
+
+    /// The entry that [`Node::apply_standby_change`] applies.
+    pub(super) fn prepare_standby_change(
+        &self,
+        change: StandbyChange,
+        amend: impl FnOnce(&mut ClusterConfig),
+    ) -> LogCommand<'static> {
         let command = standby_command(change);
-        let log_command = if self.can_amend_config() {
+        if self.can_amend_config() {
             LogCommand::Amend(
                 self.cluster_config()
                     .prepare_amendment_with_command(Some(command), amend),
             )
         } else {
             without_amendment(command)
-        };
-        self.propose_and_wait_in_term(term, &log_command).await
+        }
     }
 
     /// Stops the writes of this cluster by making `successor` its source. Fails if the cluster has
@@ -226,6 +239,7 @@ impl Node {
             Some(ParentHistory {
                 lineage: Some(parent),
                 revision,
+                ..
             }) => new_lineage.forked_from(Some(parent), *revision, is_forced),
             _ if self.has_data_from_another_cluster() => {
                 let unknown_parent = None;

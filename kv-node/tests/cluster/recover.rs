@@ -98,7 +98,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     test_node.put("after", "2").await;
     // The steps of --compact-when-full are a fraction of this number.
     let kept_revisions = kv_store::internals::skipped::count_kept_revisions(test_node.node.store());
-    assert_eq!(kept_revisions, 1);
+    assert_eq!(kept_revisions, revision.unsigned_abs() + 1);
     test_node.stop().await;
 
     // A running member of the old cluster does not prevent the new cluster from starting.

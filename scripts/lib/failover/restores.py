@@ -15,7 +15,6 @@ from launcher.processes import Failure
 
 from .ledger import Write, last_revision
 from .pair import ClusterPair, drill, require_ok
-from .site import BUMP_REVISION_FLAGS
 
 # An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far
 # beyond it.
@@ -94,7 +93,7 @@ def clean_stop(pair: ClusterPair, random: Random) -> str:
     """Stops the primary cleanly, and restores it from the archive, which must have all writes."""
     primary = pair.primary
     is_one_at_a_time = random.random() < 0.5
-    bumps_revision = random.random() < 0.5
+    skips = random.random() < 0.5
 
     primary.stop_all(is_one_at_a_time)
     pair.load.wait_for_pending_response(primary)
@@ -102,7 +101,7 @@ def clean_stop(pair: ClusterPair, random: Random) -> str:
 
     require_ok(
         "`snapshot restore`",
-        primary.restore(pair.archive_url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
+        primary.restore(pair.archive_url, f"--skip-revisions={str(skips).lower()}"),
     )
     primary.start_all_without_waiting()
     pair.require_contents(
@@ -122,7 +121,7 @@ def clean_stop(pair: ClusterPair, random: Random) -> str:
     pair.rebuild_standby()
 
     order = "one at a time" if is_one_at_a_time else "at once"
-    return f"stopped {order}, restored {'with' if bumps_revision else 'without'} a bump"
+    return f"stopped {order}, restored {'with' if skips else 'without'} a skip"
 
 
 @drill
@@ -133,10 +132,10 @@ def practice(pair: ClusterPair, random: Random) -> str:
     the part of the archive that one cluster has written.
     """
     site = pair.practice_site
-    bumps_revision = random.random() < 0.5
+    skips = random.random() < 0.5
     require_ok(
         "`snapshot restore`",
-        site.restore(pair.archive_url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
+        site.restore(pair.archive_url, f"--skip-revisions={str(skips).lower()}"),
     )
     site.flags = dict(pair.primary.flags)
     site.start_all_without_waiting()
@@ -159,7 +158,7 @@ def practice(pair: ClusterPair, random: Random) -> str:
     site.wipe()
     shutil.rmtree(pair.timeline_folder(timeline))
     pair.check_restore(writes)
-    return f"timeline {timeline}, restored {'with' if bumps_revision else 'without'} a bump"
+    return f"timeline {timeline}, restored {'with' if skips else 'without'} a skip"
 
 
 def _check_restore_while_practice_is_newest(pair: ClusterPair, writes: list[Write]) -> None:

@@ -16,8 +16,6 @@ from .ledger import Contents
 # The timeout for steps that normally take seconds. It allows for a busy machine.
 TIMEOUT_SECONDS = 60
 STATUS_POLL_SECONDS = 0.3
-# The flags of `snapshot restore` that the manual recommends, so that revisions never go backwards.
-BUMP_REVISION_FLAGS: list[str] = ["--skip-revisions"]
 
 # The field `archive` or `standby` of the status.
 StatusSection = dict[str, Any]

@@ -89,13 +89,7 @@ class Store(Cluster):
         """
         for node in self.nodes:
             self.run_quorate_command(
-                "snapshot",
-                "restore",
-                url,
-                "--data-dir",
-                node.data,
-                "--skip-revisions",
-                "--mark-compacted",
+                "snapshot", "restore", url, "--data-dir", node.data, "--mark-compacted"
             )
         self.start({"archive": url})
 

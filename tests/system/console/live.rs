@@ -148,7 +148,7 @@ async fn suggested_restores_skip_revisions() {
     browser.press("Backups").await;
 
     for source in ["backup.db", "'file:///a b&c'"] {
-        let flags = "--data-dir DIR --skip-revisions";
+        let flags = "--data-dir DIR";
         let command = format!("quorate snapshot restore {source} {flags}");
         // `wait_for_text` cannot search for single quotes.
         let path = format!("//code[. = \"{command}\"]");

@@ -110,7 +110,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     for member in &site.cluster.members {
         let dir = &member.data_dir;
         env.run(&format!(
-            "{restore} {} --identity {identity}",
+            "{restore} {} --identity {identity} --skip-revisions=false",
             dir.display()
         ));
     }

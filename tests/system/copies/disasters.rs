@@ -4,6 +4,7 @@
 //! A `Site` is one cluster with a client, and `copies` is the status of its archive and standby. A
 //! timeline's `successor` file is the fence, which says that another cluster has taken over.
 
+use kv_core::internals::SkipTarget;
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quorate_path};
 
@@ -200,6 +201,9 @@ async fn disk_rollback_branches_the_timeline_at_the_copied_revision() {
     east.restart_with_archive_flags(&format!("--archive={url}"))
         .await;
     east.wait_until_archived(last_revision).await;
+    // The lost revisions were used again, so the skip also discards the history.
+    assert!(east.write_keys("later/", 1).await > SkipTarget::FALLBACK_REVISIONS);
+    env.assert_fails(&east.with_endpoints("get new/0 --rev 3"), &["compacted"]);
 
     let list = env.run(&format!("archive list {url}"));
     assert!(list.contains("from revision 2 of timeline 1"), "{list}");
@@ -222,7 +226,7 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
 
     // The practice cluster writes timeline 2 to the archive in which `east` writes timeline 1.
     env.run(&format!(
-        "snapshot restore {url} --data-dir {}",
+        "snapshot restore {url} --skip-revisions=false --data-dir {}",
         practice.cluster.members[0].data_dir.display()
     ));
     practice.start(&flags).await;

@@ -1,4 +1,5 @@
-//! No revision is issued twice, after a recovery or after any number of restores.
+//! No revision is issued twice, after any sequence of restores, recoveries, forced promotions and
+//! rollbacks of disks.
 
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Execute, Process, quorate};
@@ -7,8 +8,8 @@ use super::{Site, TestEnvironment};
 
 const ONE_NODE: usize = 1;
 const NO_NEW_FLAGS: &str = "";
-/// JavaScript and jq read larger integers inexactly.
-const EXACT_INTEGER_MAX: i64 = 1 << 53;
+/// Lua's JSON encoder rounds the integers from here on.
+const EXACT_INTEGER_MAX: i64 = 10_i64.pow(14);
 
 /// Runs a command without the client's flags, which `TestEnvironment::run` appends.
 fn run(line: &str) -> String {
@@ -17,12 +18,12 @@ fn run(line: &str) -> String {
 
 impl Site<'_> {
     /// Replaces the data of all members, each in a restore of its own, and starts them.
-    async fn restore_skipping(&mut self, source_and_flags: &str) {
+    async fn restore(&mut self, source_and_flags: &str) {
         self.destroy();
         for member in &self.cluster.members {
             let dir = member.data_dir.display();
             self.env.run(&format!(
-                "snapshot restore {source_and_flags} --skip-revisions --data-dir {dir}"
+                "snapshot restore {source_and_flags} --data-dir {dir}"
             ));
         }
         self.start(NO_NEW_FLAGS).await;
@@ -91,6 +92,8 @@ async fn recovery_ends_running_watches_raises_tokens_and_keeps_the_history() {
     assert_ends_as_compacted(watch).await;
     site.assert_rejects(lost).await;
     assert!(site.fencing_token() > old_token);
+    let revert = site.with_endpoints(&format!("revert key/ --prefix --to {lost} --yes"));
+    env.assert_fails(&revert, &[&format!("revision {lost} was skipped")]);
 
     // Clients that have seen no lost write continue, as do those of the new cluster.
     for start in [1, kept + 1, first_new - 1, first_new] {
@@ -144,7 +147,7 @@ async fn each_restore_of_one_backup_continues_above_the_one_before() {
     for _restore in 0..2 {
         let lost = site.write_keys("key/lost", 2).await;
         let old_token = site.fencing_token();
-        site.restore_skipping(&backup).await;
+        site.restore(&backup).await;
 
         assert!(site.fencing_token() > old_token);
         site.assert_rejects(lost).await;
@@ -155,9 +158,59 @@ async fn each_restore_of_one_backup_continues_above_the_one_before() {
 
     let status = site.run("status");
     assert!(!status.contains("never-compacted"), "{status}");
+}
 
-    let plain = format!("snapshot restore {backup} --data-dir {}", env.path("plain"));
-    env.assert_warns(&plain, "without --skip-revisions");
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_passes_and_fences_a_recovered_primary() {
+    let env = TestEnvironment::without_s3();
+    let mut east = env.prepare_site("east", 3);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
+    west.wait_for_standby_state("following", east.write_keys("key/", 1).await)
+        .await;
+    east.cluster.hashes().await;
+    east.kill();
+
+    recover(&mut east, 0);
+    let lost = east.write_keys("key/lost", 1).await;
+    west.wait_for_status_problem("another history").await;
+
+    let printed = west.run("standby promote --force --yes");
+    assert!(printed.starts_with("Promoted by force"), "{printed}");
+    assert!((lost + 1..EXACT_INTEGER_MAX).contains(&west.fencing_token()));
+    west.assert_rejects(lost).await;
+    east.wait_for_standby_state("diverged", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_with_rolled_back_disks_skips_and_keeps_the_shared_history() {
+    let env = TestEnvironment::without_s3();
+    let mut site = env.prepare_site("east", ONE_NODE);
+    site.start(&format!("--archive={}", env.url("archive")))
+        .await;
+    let kept = site.write_keys("key/kept", 2).await;
+    let kept_keys = site.keys_at(kept).await;
+    site.wait_until_archived(kept).await;
+    site.kill();
+    site.start("--quota-backend-bytes=1").await;
+    site.cluster.nodes[0]
+        .wait_until_logged("out of space")
+        .await;
+    site.copy_data_dir_to(&env.path("older")).await;
+
+    site.kill();
+    site.cluster.nodes[0].program().arguments.pop();
+    site.start(NO_NEW_FLAGS).await;
+    let lost = site.write_keys("key/lost", 3).await;
+    site.wait_until_archived(lost).await;
+
+    site.replace_data_dir_with(&env.path("older")).await;
+    site.start("--quota-backend-bytes=1").await;
+    site.wait_until_archived(lost + 1).await;
+    site.assert_rejects(lost).await;
+    assert_eq!(site.keys_at(kept).await, kept_keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,7 +226,7 @@ async fn archives_and_standbys_carry_a_skip_that_no_write_has_followed() {
     let lost = east.write_keys("key/lost", 2).await;
     east.wait_until_archived(lost).await;
 
-    east.restore_skipping(&format!("{url} --to {kept}")).await;
+    east.restore(&format!("{url} --to {kept}")).await;
     let skipped_to = east.client.standby().await.unwrap().revision;
     east.wait_until_archived(skipped_to).await;
     let mut west = env.prepare_site("west", ONE_NODE);
@@ -192,8 +245,7 @@ async fn archives_and_standbys_carry_a_skip_that_no_write_has_followed() {
     west.wait_for_standby_state("following", lost_again).await;
     west.kill();
 
-    east.restore_skipping(&format!("{url} --to {skipped_to}"))
-        .await;
+    east.restore(&format!("{url} --to {skipped_to}")).await;
     assert_eq!(east.keys_at(0).await, kept_keys);
     assert!(east.write_keys("key/new", 1).await > lost_again);
     east.assert_rejects(lost).await;

@@ -123,8 +123,7 @@ fn restore_backup(site: &mut Site<'_>, backup_and_flags: &str) {
     ));
 }
 
-/// A forced promotion skips to the next epoch, which is a range of revisions. A restore can
-/// get there without a promotion.
+/// A restore skips revisions as a forced promotion does, but replaces no cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
     let env = TestEnvironment::without_s3();
@@ -152,10 +151,12 @@ async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_
     let mut east = env.prepare_site("east", ONE_NODE);
     let mut west = env.prepare_site("west", ONE_NODE);
     let backup = env.path("backup.db");
+    // With a skip, the revisions alone would tell the two restores apart.
+    let backup_and_flags = format!("{backup} --skip-revisions=false");
     east.start(NO_NEW_FLAGS).await;
     east.write_keys("shared/", 1).await;
     east.run(&format!("snapshot save {backup}"));
-    restore_backup(&mut east, &backup);
+    restore_backup(&mut east, &backup_and_flags);
     east.start(NO_NEW_FLAGS).await;
 
     west.start(&format!("--standby-of={}", east.endpoints()))
@@ -166,7 +167,7 @@ async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_
     let expected_keys = west.keys_at(last_revision).await;
     west.kill();
 
-    restore_backup(&mut east, &backup);
+    restore_backup(&mut east, &backup_and_flags);
     east.start(NO_NEW_FLAGS).await;
     write_past_and_compact(&east, last_revision).await;
 

@@ -79,11 +79,11 @@ impl Target {
         Target::start(cluster).await
     }
 
-    /// Starts a node with the data of a backup.
+    /// Starts a node with the data and the revision of a backup.
     pub(crate) async fn restore_node(backup: &Path) -> Target {
         let cluster = launcher(1).prepare();
         quorate()
-            .args(["snapshot", "restore"])
+            .args(["snapshot", "restore", "--skip-revisions=false"])
             .arg(backup)
             .arg("--data-dir")
             .arg(&cluster.members[0].data_dir)

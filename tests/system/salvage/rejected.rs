@@ -31,8 +31,8 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             true,
         ),
         (
-            // `--mark-compacted` requires `--skip-revisions` or `--bump-revision`.
-            "snapshot restore out.db --mark-compacted --data-dir d",
+            // `--mark-compacted` requires that revisions are skipped.
+            "snapshot restore out.db --skip-revisions=false --mark-compacted --data-dir d",
             "d",
             true,
         ),

@@ -140,6 +140,8 @@ async fn restore_timeline(url: &str, identity_flag: &str, timeline: &str) -> Upg
         timeline,
         "--data-dir",
         data_dir,
+        // The recorded responses contain the revision.
+        "--skip-revisions=false",
     ];
 
     nodes.run_on(ONLY_NODE, &restore).unwrap();

@@ -108,6 +108,8 @@ impl Cluster {
                 &url,
                 "--to",
                 &target,
+                // The checker compares the restored revision with the recorded history.
+                "--skip-revisions=false",
                 "--data-dir",
                 &dir,
             ])

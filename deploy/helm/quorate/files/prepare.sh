@@ -64,7 +64,7 @@ if [ -z "${SNAPSHOT:-}" ]; then
 fi
 # Renamed at the end, so that an interrupted restore is repeated.
 rm -rf "$DATA/restoring"
-quorate snapshot restore "$SNAPSHOT" --data-dir "$DATA/restoring" --name "$POD" --skip-revisions ${TO:+--to "$TO"} ${COMPACT:+--mark-compacted} \
+quorate snapshot restore "$SNAPSHOT" --data-dir "$DATA/restoring" --name "$POD" ${TO:+--to "$TO"} ${COMPACT:+--mark-compacted} \
     ${TIMELINE:+--timeline "$TIMELINE"} --initial-advertise-peer-urls "$PEER_URL" --initial-cluster "$MEMBERS"
 mv "$DATA/restoring" "$DATA/node-1"
 sync "$DATA"

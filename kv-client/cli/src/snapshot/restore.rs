@@ -7,7 +7,10 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use kv_archive::{Archive, internals::ParentHistory};
+use kv_archive::{
+    Archive,
+    internals::{ParentHistory, highest_revision},
+};
 use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
@@ -45,15 +48,17 @@ pub struct Restore {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Continue at a revision that was never used, so that watchers notice lost writes and fencing
-    /// tokens keep rising; recommended for every restore
-    #[arg(long, group = "revision_change")]
-    skip_revisions: bool,
-    /// Skip this many revisions and compact the history, as etcdutl does; --skip-revisions needs no
-    /// number
-    #[arg(long, group = "revision_change", value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_REVISION_MAX)))]
+    /// tokens keep rising; with =false, continue at the backup's revision [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    skip_revisions: Option<bool>,
+    /// Set under the names of etcd's tools, whose procedures compare the revisions.
+    #[arg(skip)]
+    pub(super) keeps_revision_by_default: bool,
+    /// Skip exactly this many revisions instead, and compact the history, as etcdutl does
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_REVISION_MAX)))]
     bump_revision: i64,
-    /// With --skip-revisions: also compact the history, so that all watchers read everything again
-    #[arg(long, requires = "revision_change")]
+    /// Also compact the history, so that all watchers read everything again
+    #[arg(long)]
     mark_compacted: bool,
     /// Accept a backup without a hash or with a wrong one, or a data directory whose log may
     /// contain more writes
@@ -84,7 +89,6 @@ pub(super) const RESTORE_HELP: &str = "\
 Restore the same file for every member of the new cluster, and start them together. For the first of three:
 
   quorate snapshot restore backup.db --data-dir DIR --name n1 \\
-    --skip-revisions \\
     --initial-advertise-peer-urls http://HOST1:2380 \\
     --initial-cluster n1=http://HOST1:2380,n2=http://HOST2:2380,...
   quorate node --data-dir DIR \\
@@ -107,6 +111,25 @@ impl Restore {
             .unwrap_or_else(|| default_data_dir(self.member.name()))
     }
 
+    fn skips_revisions(&self) -> bool {
+        let default = self.bump_revision == 0 && !self.keeps_revision_by_default;
+        self.skip_revisions.unwrap_or(default)
+    }
+
+    fn check_revision_flags(&self) -> Result<(), Failure> {
+        match (self.skips_revisions(), self.bump_revision > 0) {
+            (true, true) => Err(Failure::usage(
+                "--skip-revisions and --bump-revision both choose the revision",
+                "remove one of them",
+            )),
+            (false, false) if self.mark_compacted => Err(Failure::usage(
+                "--mark-compacted needs revisions to be skipped",
+                "use it with --skip-revisions or --bump-revision",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Marks the directory of a restore that fails before it runs.
     pub(crate) fn mark_target_unfinished(&self) {
         mark_restore_unfinished(&self.target_dir());
@@ -121,6 +144,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
     let data_dir = &args.target_dir();
     let pending_restore = begin_restore(data_dir)?;
 
+    args.check_revision_flags().map_err(with_unfinished_hint)?;
     let bootstrap_member = args
         .member
         .bootstrap_member()
@@ -158,7 +182,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
 
     // Warn if the backup is incomplete, or may be behind the cluster that it came from.
     print_origin_warning(&checked.origin);
-    if !args.skip_revisions {
+    if args.skip_revisions.is_none() && !args.skips_revisions() && args.bump_revision == 0 {
         errln!(
             "warning: without --skip-revisions, the cluster may reuse revisions that clients have seen, so watchers can miss \
              changes and fencing tokens can fall; restore all members with that flag, or restart all clients"
@@ -302,47 +326,24 @@ async fn restore_from_archive(
     drop(progress_display);
 
     // Record which history the restored cluster continues.
-    let parent_history = restored.parent();
+    let timelines = archive.timelines().await.map_err(Failure::from)?;
+    let issued_revision = highest_revision(&timelines);
+    let parent_history = restored.parent(issued_revision);
     parent_history
         .save(data_dir)
         .map_err(|error| write_failure(&ParentHistory::file_path(data_dir), &error))?;
 
     let restored_point = &restored.reached;
     errln!("Read {restored_point} from the archive");
-    if args.bump_revision > 0 {
-        warn_if_bump_is_too_small(archive, restored_point.revision + args.bump_revision).await;
-    }
-    Ok(check_copy(pending_restore, &pending_restore.path())?)
-}
-
-/// Warns if a timeline of the archive has already reached `bumped_revision`, the restored revision
-/// after `--bump-revision`. A watcher reads everything again only if that revision exceeds all that
-/// it has seen, even on a cluster from an earlier restore. This is only a warning, because other
-/// members that were restored with the same bump may already be running.
-async fn warn_if_bump_is_too_small(archive: &Archive, bumped_revision: i64) {
-    let timelines = match archive.timelines().await {
-        Ok(timelines) => timelines,
-        Err(error) => {
-            return errln!(
-                "warning: cannot check whether --bump-revision is large enough: {}",
-                kv_process::internals::EscapeControls(error)
-            );
-        }
-    };
-
-    let timeline_ends = timelines.iter().filter_map(|timeline| {
-        let last_revision = timeline.head.as_ref()?.to.revision;
-        Some((last_revision, timeline.number))
-    });
-    if let Some((end, number)) = timeline_ends
-        .max()
-        .filter(|(end, _)| *end >= bumped_revision)
-    {
+    // Only a warning, because other members that were restored with the same bump may be running.
+    let bumped_revision = restored_point.revision + args.bump_revision;
+    if args.bump_revision > 0 && issued_revision >= bumped_revision {
         errln!(
-            "warning: timeline {number} has reached revision {end}, so its watchers can miss changes after revision {bumped_revision}; \
-             restore all members with --skip-revisions, or a larger --bump-revision"
+            "warning: the archive has reached revision {issued_revision}, so watchers can miss changes after revision {bumped_revision}; \
+             restore all members with --skip-revisions instead, or a larger --bump-revision"
         );
     }
+    Ok(check_copy(pending_restore, &pending_restore.path())?)
 }
 
 /// Copies a single backup to `pending_restore`. `temp_copy` is the downloaded or
@@ -497,29 +498,27 @@ fn save_revision_change(
     data_dir: &Path,
     checked: &CheckedBackup,
 ) -> Result<(), Failure> {
-    let (flag, change) = if args.skip_revisions {
+    let change = if args.skips_revisions() {
         // The history of a partial backup lacks writes that watchers have seen.
         let skip = if args.mark_compacted || checked.origin.incomplete.is_some() {
             RevisionSkip::CompactHistory
         } else {
             RevisionSkip::KeepHistory
         };
-        ("--skip-revisions", RevisionChange::Skip { skip })
-    } else if args.bump_revision > 0 {
-        let changes = Changes {
-            revisions_skipped: args.bump_revision,
-        };
-        ("--bump-revision", RevisionChange::Bump(changes))
-    } else {
+        RevisionChange::Skip { skip }
+    } else if args.bump_revision == 0 {
         return Ok(());
-    };
-
-    if checked.is_legacy {
+    } else if checked.is_legacy {
         return Err(Failure::usage(
-            format!("{flag} cannot change a backup of release 0.1"),
+            "--bump-revision cannot change a backup of release 0.1",
             "restore it without this flag",
         ));
-    }
+    } else {
+        RevisionChange::Bump(Changes {
+            revisions_skipped: args.bump_revision,
+        })
+    };
+
     change
         .save(data_dir)
         .map_err(|error| write_failure(&Changes::file(data_dir), &error))
@@ -566,7 +565,8 @@ mod tests {
             to: None,
             read: ReadFlags::default(),
             data_dir: Some(data_dir.to_owned()),
-            skip_revisions: false,
+            skip_revisions: None,
+            keeps_revision_by_default: false,
             bump_revision: 0,
             mark_compacted: false,
             skip_hash_check: false,
@@ -588,7 +588,12 @@ mod tests {
             fs::read(data.join(RESTORE_FILE)).unwrap(),
             fs::read(&file).unwrap()
         );
-        assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 2);
+        let skip = RevisionSkip::KeepHistory;
+        assert_eq!(
+            RevisionChange::load(&data).unwrap(),
+            RevisionChange::Skip { skip }
+        );
 
         let error = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(
@@ -644,6 +649,29 @@ mod tests {
         restore.must_exist = None;
         run_sync(&restore).unwrap_err();
         assert!(PendingRestore::is_unfinished(&data).unwrap());
+    }
+
+    #[test]
+    fn a_restore_skips_unless_a_flag_or_the_name_of_the_program_says_otherwise() {
+        // `--skip-revisions`, `--bump-revision`, whether it runs as etcdutl, and whether it skips.
+        for (skip_revisions, bump_revision, keeps_revision_by_default, expected) in [
+            (None, 0, false, Some(true)),
+            (Some(false), 0, false, Some(false)),
+            (None, 9, false, Some(false)),
+            (Some(false), 9, false, Some(false)),
+            (Some(true), 9, false, None),
+            (None, 0, true, Some(false)),
+            (Some(true), 0, true, Some(true)),
+        ] {
+            let args = Restore {
+                skip_revisions,
+                bump_revision,
+                keeps_revision_by_default,
+                ..restore_args(Path::new("backup"), Path::new("n1"))
+            };
+            let skips = args.check_revision_flags().map(|()| args.skips_revisions());
+            assert_eq!(skips.ok(), expected, "{args:?}");
+        }
     }
 
     #[test]

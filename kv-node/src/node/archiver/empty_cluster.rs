@@ -20,7 +20,7 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const NEEDS_RESTORE: &str = "this cluster is empty, but its archive has data, so it serves no clients: stop all members, move their \
-    data directories aside, and restore the archive with `quorate snapshot restore --skip-revisions`. To begin empty, restart them with another \
+    data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another \
     --archive URL";
 
 const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until it can check its archive for lost data: make the \

@@ -40,7 +40,7 @@ fn is_fence_applicable(
                 })
         }
         // A forced takeover needs no check here: `Successor::fence` ignores it unless this cluster
-        // is a primary whose revision precedes the takeover.
+        // is a primary whose lineage began before the takeover.
         _ => true,
     }
 }
@@ -81,11 +81,11 @@ impl Archiver<'_> {
     }
 
     /// Obeys a fence in the archive. Without one, a primary marks its ancestors as replaced.
-    /// `last_marked` records the timeline and epoch for which they were last marked.
+    /// `last_marked` records the timeline and lineage for which they were last marked.
     async fn check_fence(
         &self,
         timeline: u32,
-        last_marked: &mut Option<(u32, Epoch)>,
+        last_marked: &mut Option<(u32, Option<u64>)>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let node = self.node;
         let fence = self.read_fence(timeline).await?;
@@ -100,12 +100,13 @@ impl Archiver<'_> {
         let fence =
             fence.filter(|fence| is_fence_applicable(*fence, lineage, head.as_ref(), revision));
 
-        let epoch = Epoch::from_revision(revision);
+        let mark = (timeline, lineage.map(|lineage| lineage.id));
         // Without a lineage, a restore with a large --bump-revision looks like a forced promotion.
         // It may only be a test, so it must not mark the original cluster as replaced.
         let may_be_test_restore = lineage.is_none() && node.inner.restored_from.is_some();
         // A cluster is fenced by making the successor its source. `None` if no change is needed.
-        let new_source = fence.and_then(|fence| fence.successor.fence(revision, source));
+        let began_at = lineage.map_or(revision, |lineage| lineage.since);
+        let new_source = fence.and_then(|fence| fence.successor.fence(began_at, source));
         if let Some(new_source) = new_source {
             node.fence_self(self.term, &cluster_config, new_source)
                 .await?;
@@ -113,14 +114,11 @@ impl Archiver<'_> {
                 successor = format!("{:x}", new_source.cluster_id),
                 "another cluster is taking over: this one rejects writes from now on"
             );
-        } else if source.is_none()
-            && !may_be_test_restore
-            && *last_marked != Some((timeline, epoch))
-        {
+        } else if source.is_none() && !may_be_test_restore && *last_marked != Some(mark) {
             self.archive
-                .mark_ancestors_replaced(node.identity().cluster_id, lineage, epoch)
+                .mark_ancestors_replaced(node.identity().cluster_id, lineage, revision)
                 .await?;
-            *last_marked = Some((timeline, epoch));
+            *last_marked = Some(mark);
         }
         Ok(())
     }

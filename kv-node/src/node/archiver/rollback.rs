@@ -1,17 +1,20 @@
 //! What a primary does when its archive shows that its disks were rolled back.
 //!
-//! The primary normally begins a new lineage, so that the lost writes stay in the archive. But it
-//! may also have forgotten that another cluster has taken over, and must then stop its writes
-//! again.
+//! The primary normally begins a new lineage, so that the lost writes stay in the archive, and
+//! skips their revisions. But it may also have forgotten that another cluster has taken over, and
+//! must then stop its writes again.
 
-use kv_archive::{ArchiveError, Header, Timeline};
+use kv_archive::{ArchiveError, Header, Timeline, internals::highest_revision};
 use kv_core::{
-    Source,
-    internals::{Lineage, LogCommand},
+    Source, StandbyChange,
+    internals::{Lineage, LogCommand, RevisionSkip},
 };
 
 use super::Archiver;
-use crate::{format::types::AppliedClusterConfig, node::cluster_config::ConfigChangeError};
+use crate::{
+    format::types::AppliedClusterConfig,
+    node::cluster_config::{ConfigChangeError, forget_last_promotion, standby_command},
+};
 
 impl Archiver<'_> {
     /// Fences the cluster again if another one has taken over, and otherwise begins a new lineage.
@@ -30,7 +33,12 @@ impl Archiver<'_> {
         let result = match lineage.and_then(|lineage| find_successor(&timelines, local_id, lineage))
         {
             Some(successor) => self.fence_again(&current_config, successor).await,
-            None => self.begin_lineage(&current_config, common_revision).await,
+            None => {
+                let target = self.node.choose_skip_target(highest_revision(&timelines));
+                let target = target.map_err(|fault| ArchiveError::Cluster(fault.to_string()))?;
+                self.begin_lineage(&current_config, common_revision, target)
+                    .await
+            }
         };
         result.map_err(|error| ArchiveError::Cluster(error.to_string()))
     }
@@ -48,10 +56,13 @@ impl Archiver<'_> {
             .await
     }
 
+    /// Stops the writes, and records a lineage that begins at `target`. The leader then skips
+    /// there, as that of a restored cluster does.
     async fn begin_lineage(
         &self,
         current_config: &AppliedClusterConfig,
         common_revision: i64,
+        target: i64,
     ) -> Result<(), ConfigChangeError> {
         self.report_loss(format!(
             "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {common_revision}"
@@ -59,16 +70,20 @@ impl Archiver<'_> {
 
         // The new lineage is not the result of a forced promotion.
         let is_forced = false;
+        test_only_bug!("rollback-reuses-revisions" => let target = self.node.store().revision());
+        let stop = standby_command(StandbyChange::redirect(RevisionSkip::AFTER_ROLLBACK));
         // An amendment is a log entry that changes the cluster configuration. It fails if another
         // one is applied first.
-        let amendment = current_config.prepare_amendment(|cluster_config| {
-            let lineage = Lineage::new(rand::random(), self.node.store().revision());
-            cluster_config.history = Some(lineage.forked_from(
-                current_config.history.as_ref(),
-                common_revision,
-                is_forced,
-            ));
-        });
+        let amendment =
+            current_config.prepare_amendment_with_command(Some(stop), |cluster_config| {
+                forget_last_promotion(cluster_config);
+                let lineage = Lineage::new(rand::random(), target);
+                cluster_config.history = Some(lineage.forked_from(
+                    current_config.history.as_ref(),
+                    common_revision,
+                    is_forced,
+                ));
+            });
         self.node
             .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))
             .await

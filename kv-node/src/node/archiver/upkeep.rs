@@ -137,12 +137,14 @@ impl Archiver<'_> {
         let unix_ms = node.unix_ms();
 
         // The backup must be complete, and belong to the head's timeline. A seeding cluster is
-        // still copying another one's backup, and a forced failover starts a new epoch of
-        // revisions.
+        // still copying another one's backup, and a skip begins a new lineage.
+        let lineage_id = node.cluster_config().history.as_ref().map(|own| own.id);
+        let is_same_lineage =
+            (head.header.lineage()).is_none_or(|lineage| Some(lineage.id) == lineage_id);
         let position = position.filter(|position| {
             let is_same_epoch = Epoch::from_revision(position.revision)
                 == Epoch::from_revision(head.header.to.revision);
-            is_same_epoch && !was_seeding && !node.is_seeding()
+            is_same_lineage && is_same_epoch && !was_seeding && !node.is_seeding()
         });
         let position = position.ok_or_else(|| {
             ArchiveError::Cluster("the store has no complete state now".to_owned())

@@ -427,10 +427,14 @@ impl Backup {
             raft: format::encode(&point)?,
         };
 
-        let install = match kv_backup::Backup::open(&self.dir.join(RESTORE_FILE))? {
+        let mut install = match kv_backup::Backup::open(&self.dir.join(RESTORE_FILE))? {
             kv_backup::Backup::Etcd(database) => self.import(&database, store, point)?,
             kv_backup::Backup::Legacy(decoder) => install_legacy(*decoder, store, point)?,
         };
+        if let RevisionChange::Skip { skip } = self.revision_change {
+            install.import_metadata(&MetadataEntry::Source(skip.source()))?;
+        }
+
         let revision = install.header().revision;
         store.install(install.finish()?)?;
         tracing::info!(revision, "restored the backup");
@@ -465,9 +469,6 @@ impl Backup {
         let mut install = store.begin_import(revision, compacted, point)?;
         for entry in database.metadata()? {
             install.import_metadata(&entry)?;
-        }
-        if let RevisionChange::Skip { skip } = self.revision_change {
-            install.import_metadata(&MetadataEntry::Source(skip.source()))?;
         }
 
         if !keys_with_missing_lease.is_empty() {

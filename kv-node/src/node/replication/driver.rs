@@ -7,7 +7,7 @@ use std::{path::PathBuf, time::Duration};
 
 use kv_core::{
     StandbyChange,
-    internals::{Promotion, Role},
+    internals::{Promotion, RevisionSkip, Role},
 };
 use kv_proto::{copies::StandbyState, internals::StandbyStatus};
 use parking_lot::Mutex;
@@ -45,9 +45,8 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions, dir: Path
         }
         let term = node.wait_for_leadership().await;
 
-        // A restored cluster is stored as a standby until it has skipped, but follows no source.
-        if let Some(skip) = node.pending_revision_skip() {
-            if let Err(error) = node.skip_revisions(term, skip).await {
+        if let Some(source) = node.pending_skip() {
+            if let Err(error) = node.complete_pending_skip(term, source).await {
                 tracing::info!(%error, "cannot skip the revisions that clients may have seen yet");
                 sleep(POLL_INTERVAL).await;
             }
@@ -74,6 +73,8 @@ pub(crate) async fn run(node: Node, options: ArchiveAndStandbyOptions, dir: Path
             driver.run_failover(replicator)
         };
         tokio::select! {
+            biased;
+            () = node.wait_for_source(RevisionSkip::is_pending) => {}
             () = node.report_while_leading(term, || driver.publish_report()) => {}
             () = driver.failure.restart_on_panic("follow the source", follow_source) => {}
         }

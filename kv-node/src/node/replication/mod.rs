@@ -9,7 +9,7 @@
 //! | `copy` | divides the copied changes into entries of the log |
 //! | `source_log` | detects a rollback of the source by the terms of its log |
 //! | `takeover` | the last steps of a promotion |
-//! | `revision_skip` | the first step of a restored cluster, which is promoted like a standby |
+//! | `revision_skip` | skips the revisions that clients may have seen |
 //! | `rivals` | which of two primaries must stop |
 //! | `upstream` | a cluster or an archive as the source |
 //! | `role`, `error` | whether the cluster is a primary or a standby; why a step has failed |

@@ -528,7 +528,7 @@ impl<'a> Replicator<'a> {
             _ => local_revision,
         };
         let evidence = block_in_place(|| seed::compare_with_backup(node, database, &summary))?;
-        // A source in a later epoch was promoted by force, and may lack writes that this cluster
+        // A source in a later epoch has skipped revisions, and may lack writes that this cluster
         // has.
         let is_later_epoch =
             Epoch::from_revision(summary.revision) > Epoch::from_revision(target_revision);
@@ -600,12 +600,11 @@ impl<'a> Replicator<'a> {
             Upstream::Archive(archive) => {
                 let node = self.leader.node;
                 let cluster_config = node.cluster_config();
-                let epoch = Epoch::from_revision(node.store().revision());
                 archive
                     .mark_ancestors_replaced(
                         self.local_id(),
                         cluster_config.history.as_ref(),
-                        epoch,
+                        node.store().revision(),
                     )
                     .await?;
                 self.has_marked_takeover = true;

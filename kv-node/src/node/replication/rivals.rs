@@ -22,7 +22,7 @@ use crate::{format::types::CopiedPosition, node::change_stream::Upstream};
 /// A cluster that accepts writes.
 struct Primary {
     cluster_id: u64,
-    epoch: Epoch,
+    revision: i64,
     lineage: Option<Lineage>,
     /// Whether it has lost an entry that this node's cluster copied from it.
     is_rolled_back: bool,
@@ -38,7 +38,7 @@ pub(super) async fn resolve_split_brain(
     let cluster_config = node.cluster_config();
     let local = Primary {
         cluster_id: node.identity().cluster_id,
-        epoch: Epoch::from_revision(node.store().revision()),
+        revision: node.store().revision(),
         lineage: cluster_config.history.clone(),
         is_rolled_back: false,
     };
@@ -90,7 +90,7 @@ async fn fetch_remote_primary(
                 .map(|(history, copied_position)| history.compare_position(copied_position));
             Ok(Some(Primary {
                 cluster_id: upstream.cluster_id().await?,
-                epoch: Epoch::from_revision(status.revision),
+                revision: status.revision,
                 lineage: history.map(|history| history.lineage),
                 is_rolled_back: evidence == Some(Evidence::Contradicts),
             }))
@@ -109,25 +109,28 @@ impl Primary {
             return false;
         };
 
-        let took_over_by_force = self.epoch > other.epoch && lineage.replaces(other_lineage);
+        let took_over_by_force = lineage.replaces(other_lineage);
         // This cluster has seen more planned promotions of the same lineage (`since` is the
         // revision at which it got its ID). The other one forgets its handover if its disks are
         // rolled back.
-        let took_over_by_handover = self.epoch == other.epoch
-            && (lineage.id, lineage.since) == (other_lineage.id, other_lineage.since)
+        let took_over_by_handover = (lineage.id, lineage.since)
+            == (other_lineage.id, other_lineage.since)
             && lineage.promotions > other_lineage.promotions;
         // A rolled-back former primary begins a new lineage if its archive shows the rollback, but
-        // not the takeover.
+        // not the takeover. It may have been promoted by force since.
+        let has_other_taken_over =
+            other_lineage.began_by_force() && other_lineage.since > lineage.since;
         let is_other_rolled_back_former_primary =
-            other.is_rolled_back && self.epoch >= other.epoch && lineage.id != other_lineage.id;
+            other.is_rolled_back && !has_other_taken_over && lineage.id != other_lineage.id;
         took_over_by_force || took_over_by_handover || is_other_rolled_back_former_primary
     }
 
     /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the
     /// epoch. Such a cluster has no lineage, or got one only when it already had copied data.
     fn may_be_legacy_successor_of(&self, other: &Primary) -> bool {
-        self.epoch > other.epoch
-            && !self.epoch.follows_skip()
+        let epoch = Epoch::from_revision(self.revision);
+        epoch > Epoch::from_revision(other.revision)
+            && !epoch.follows_skip()
             && self
                 .lineage
                 .as_ref()
@@ -138,18 +141,14 @@ impl Primary {
     /// after a start with empty disks. `replaced_cluster` is the ID that this cluster recorded at
     /// its forced promotion; `None` if release 0.1.4 or earlier made it.
     fn has_replaced_by_force(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
-        let last_fork = self
-            .lineage
-            .as_ref()
-            .and_then(|lineage| lineage.ancestors.first());
-        let was_promoted_by_force = last_fork.is_some_and(|fork| fork.is_forced);
+        let is_later_takeover = (self.lineage.as_ref())
+            .is_some_and(|lineage| lineage.began_by_force() && lineage.since > other.revision);
         let has_other_never_forked = other
             .lineage
             .as_ref()
             .is_none_or(|other_lineage| other_lineage.ancestors.is_empty());
 
-        was_promoted_by_force
-            && self.epoch > other.epoch
+        is_later_takeover
             && has_other_never_forked
             && replaced_cluster.is_none_or(|id| id == other.cluster_id)
     }

@@ -4,13 +4,13 @@
 //! it applies through its log.
 //!
 //! A forced promotion proceeds without the primary, whose last writes may be lost. So that no
-//! revision number is used twice, it skips to a later epoch (or era), a large block of revision
-//! numbers. It also starts a new `Lineage`.
+//! revision is used twice, it skips those that the primary may have issued. It also starts a new
+//! `Lineage`.
 
 use bytes::Bytes;
 use kv_core::{
     Copied, KeyValue, Range, Record, Revision, StandbyChange,
-    internals::{Epoch, Lineage, Promotion, Role},
+    internals::{Lineage, Promotion, RevisionSkip, Role},
 };
 
 use super::{copy::StandbyLeader, error::ReplicationError};
@@ -57,7 +57,7 @@ impl StandbyLeader<'_> {
         Ok(())
     }
 
-    /// Begins a new history in a later epoch.
+    /// Skips revisions, and begins a new history.
     pub(super) async fn force_promotion(self) -> Result<(), ReplicationError> {
         self.begin_promotion().await?;
         let role = self.node.role();
@@ -70,37 +70,29 @@ impl StandbyLeader<'_> {
             .fallback
             .filter(|_| matches!(role, Role::Seeding { .. }));
 
-        // A diverged cluster is a former primary that was replaced by force. Its successor is
-        // already in the next epoch.
-        let epoch_step = if matches!(role, Role::Diverged { .. }) {
-            2
-        } else {
-            1
+        let target = self.node.choose_skip_target(0)?;
+        test_only_bug!("forced-promotion-skips-one-epoch" => let target = (revision / kv_core::ERA_REVISIONS + 1) * kv_core::ERA_REVISIONS);
+        // The history is still needed to revert to a fallback.
+        let skip = match fallback {
+            Some(_) => RevisionSkip::KeepHistory,
+            None => RevisionSkip::CompactHistory,
         };
-        let Epoch(current_epoch) = Epoch::from_revision(revision);
-        // An empty copy that advances to the start of the new epoch, and compacts the history.
-        let mut epoch_jump = Copied::era(current_epoch + epoch_step);
-        if fallback.is_some() {
-            // Compact nothing, because the history is still needed to revert to the fallback.
-            epoch_jump.compacted = 0;
-        }
 
-        let lineage = Lineage::new(rand::random(), epoch_jump.revision);
+        let lineage = Lineage::new(rand::random(), target);
         let is_forced = true;
-        let change = StandbyChange::Copy(epoch_jump);
-        self.node
-            .apply_standby_change(self.term, change, |cluster_config| {
-                cluster_config.history = Some(lineage.forked_from(
-                    cluster_config.history.as_ref(),
-                    fallback.unwrap_or(revision),
-                    is_forced,
-                ));
-                cluster_config.fallback = fallback;
-                // From here on, the promotion can only be completed, not abandoned.
-                cluster_config.is_forcing = true;
-                cluster_config.replaced_cluster = role.remote_cluster_id();
-            })
-            .await?;
+        let change = StandbyChange::Copy(skip.copy_to(target));
+        let entry = self.node.prepare_standby_change(change, |cluster_config| {
+            cluster_config.history = Some(lineage.forked_from(
+                cluster_config.history.as_ref(),
+                fallback.unwrap_or(revision),
+                is_forced,
+            ));
+            cluster_config.fallback = fallback;
+            // From here on, the promotion can only be completed, not abandoned.
+            cluster_config.is_forcing = true;
+            cluster_config.replaced_cluster = role.remote_cluster_id();
+        });
+        self.node.apply_skip(self.term, &entry).await?;
 
         self.finish_forced_promotion().await
     }

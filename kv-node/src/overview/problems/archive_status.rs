@@ -22,7 +22,7 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>, copies: &Copies) -> Vec<Findi
         return vec![Finding::error(
             Code::Archive,
             "This cluster is empty, but its archive has data, so it serves no clients.",
-            "Stop all members, move their data directories aside, and restore the archive with `quorate snapshot restore --skip-revisions`. To begin empty, restart them with another --archive URL.",
+            "Stop all members, move their data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another --archive URL.",
         )];
     }
     if needs_archive_access(input.cluster) {

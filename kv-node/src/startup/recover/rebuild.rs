@@ -15,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use kv_archive::internals::ParentHistory;
 use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
 use kv_core::internals::RevisionSkip;
 use kv_process::private;
@@ -79,6 +80,13 @@ pub(super) fn rebuild(
 
     let revision_change = RevisionChange::Skip { skip };
     revision_change.save(target_dir)?;
+    // A standby of the old cluster can then replace the new one by force.
+    let parent = ParentHistory {
+        lineage: best.replayed_store.lineage(),
+        revision: best.survivor.revision,
+        issued_revision: revision,
+    };
+    parent.save(target_dir)?;
 
     // The backup gets its final name only after the identity, which contains its hash, is stored.
     let hash = revision_change.identify(&Backup::hash_file(&partial_path)?);

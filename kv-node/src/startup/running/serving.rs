@@ -282,9 +282,7 @@ impl Running {
                 .clone()
                 .run(dir, deps.free_bytes.clone(), node.timer()),
         );
-        // The alarm for a full store would reject the skip.
-        let alarms = node.after_revision_skip(alarms::run(node.clone()));
-        tasks::spawn(node, "alarms", alarms);
+        tasks::spawn(node, "alarms", alarms::run(node.clone()));
         tasks::spawn(
             node,
             "erase",

@@ -15,7 +15,10 @@ use kv_backup::{
     etcd,
     internals::{BackupOrigin, records_ending_at, write_with_origin},
 };
-use kv_core::{MetadataEntry, internals::role};
+use kv_core::{
+    MetadataEntry,
+    internals::{Lineage, role},
+};
 use kv_store::internals::salvage::{Candidate, LossReport, Salvage, SalvageError};
 use kv_wal::internals::SalvagedLog;
 use openraft::EntryPayload;
@@ -257,13 +260,16 @@ impl SalvageAttempt {
     pub(crate) fn origin(&self) -> BackupOrigin {
         // The origin records the cluster's lineage, and depends on its role as a primary or
         // standby.
-        let lineage = ClusterConfig::decode(&self.applied_state.cluster_config)
-            .ok()
-            .and_then(|cluster_config| cluster_config.history);
         backup::backup_origin(
-            lineage.map(|lineage| lineage.id),
+            self.lineage().map(|lineage| lineage.id),
             role(self.salvage.state()),
         )
+    }
+
+    /// The cluster's lineage, if it has recorded one.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        let cluster_config = ClusterConfig::decode(&self.applied_state.cluster_config);
+        cluster_config.ok()?.history
     }
 
     /// Writes a backup durably to an empty file. Its path is for error messages.

@@ -232,7 +232,7 @@ impl<'a> SalvageReport<'a> {
             " --mark-compacted"
         };
         format!(
-            "quorate snapshot restore {} --data-dir NEW-DIR --skip-revisions{compaction}",
+            "quorate snapshot restore {} --data-dir NEW-DIR{compaction}",
             shell_quote(self.file)
         )
     }
@@ -319,7 +319,6 @@ mod tests {
                 changes: None,
             };
 
-            assert!(report.restore_command().contains("--skip-revisions"));
             assert_eq!(
                 report.restore_command().contains("--mark-compacted"),
                 is_compacted,

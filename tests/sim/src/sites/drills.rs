@@ -15,7 +15,7 @@ use super::{
     ARCHIVE_URL, CheckResult, SPARE_SITE, World,
     ledger::Contents,
     objects::Condition,
-    operator::{DEFAULT_TIMELINE, poll_within, wait_for},
+    operator::{DEFAULT_TIMELINE, SKIP, bump, poll_within, wait_for},
     site::Site,
 };
 use crate::host::START_MS;
@@ -77,11 +77,13 @@ pub enum Drill {
     ClockStep,
     /// The primary returns with older disks, and overtakes its standby while that is down.
     OlderDisks,
+    /// Restores of earlier copies, a rollback and a forced promotion follow each other.
+    EarlierCopies,
 }
 
 impl Drill {
     /// All drills.
-    pub const ALL: [Drill; 18] = [
+    pub const ALL: [Drill; 19] = [
         Drill::Switchover,
         Drill::BusySwitchover,
         Drill::Disaster,
@@ -100,6 +102,7 @@ impl Drill {
         Drill::SlowUpload,
         Drill::ClockStep,
         Drill::OlderDisks,
+        Drill::EarlierCopies,
     ];
 
     /// In a run that begins with this drill, the standby must follow the archive (`Some(true)`),
@@ -140,6 +143,7 @@ impl World {
             Drill::SlowUpload => Box::pin(self.run_slow_upload()).await,
             Drill::ClockStep => Box::pin(self.run_clock_step()).await,
             Drill::OlderDisks => Box::pin(self.run_older_disks()).await,
+            Drill::EarlierCopies => Box::pin(self.run_earlier_copies()).await,
         }
     }
 
@@ -550,8 +554,12 @@ impl World {
             .map_err(|error| error.to_string())?
             .pop();
 
-        let revisions_skipped = 0;
-        self.restore_site(spare, &restored, revisions_skipped)?;
+        let revision_change = if self.chance_percent(50) {
+            SKIP
+        } else {
+            bump(0)
+        };
+        self.restore_site(spare, &restored, revision_change)?;
         spare.is_write_loss_expected.set(true);
         spare.set_flags(&if self.chance_percent(50) {
             self.archive_flags()

@@ -1,17 +1,25 @@
 //! Records the writes that the primary cluster has acknowledged, and compares them with the
 //! contents of a cluster or a restore.
 //!
-//! A *forced promotion* makes a standby cluster take over without the primary, and skips to the
-//! next `Epoch`, a later range of revisions.
+//! A *forced promotion* makes a standby cluster take over without the primary, and skips
+//! revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_archive::{ArchiveError, Restored};
-use kv_core::{AuthMetadata, MetadataEntry, Range, Record, internals::Epoch};
+use kv_core::{AuthMetadata, MetadataEntry, Range, Record};
 use kv_node::Node;
 
 use super::CheckResult;
+
+/// No run writes this many revisions, and a skip leaves out more within half a second.
+const SKIPPED_REVISIONS_MIN: i64 = 20_000;
+
+/// Whether a skip lies between two revisions.
+pub(super) fn has_skipped(from: i64, to: i64) -> bool {
+    to - from > SKIPPED_REVISIONS_MIN
+}
 
 /// Something that is written once, and never removed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,6 +105,8 @@ pub(super) struct Ledger {
     writes: Vec<(i64, TrackedWrite)>,
     /// The number of acknowledged writes, including those that `forget_lost_writes` has removed.
     acknowledged_count: u64,
+    /// The highest revision that any cluster has acknowledged, even if its write was lost.
+    pub highest_revision: i64,
 }
 
 impl Ledger {
@@ -131,15 +141,13 @@ impl Ledger {
             .iter()
             .filter(|(_, write)| matches!(write, TrackedWrite::Key(_)));
 
-        // All keys up to the newest surviving key are required. Keys from a later epoch than that
-        // of `safe_revision` are ignored here, because they were written after a forced promotion,
-        // which may have lost earlier ones.
+        // All keys up to the newest surviving key are required. Keys beyond a skip are ignored
+        // here, because they were written after a forced promotion, which may have lost earlier
+        // ones.
         let required_revision = keys
             .clone()
             .filter(|(revision, write)| {
-                let is_in_later_epoch =
-                    Epoch::from_revision(*revision).first_revision() > safe_revision;
-                contents.contains(write) && !is_in_later_epoch
+                contents.contains(write) && !has_skipped(safe_revision, *revision)
             })
             .map(|(revision, _)| *revision)
             .fold(safe_revision, i64::max);

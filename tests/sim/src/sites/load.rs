@@ -112,11 +112,13 @@ impl World {
         // If the site is wiped while the command runs, the write is lost with its data.
         let wipe_count_before = site.wipe_count.get();
         let revision = site.execute(command).await?.revision;
+        let mut ledger = self.ledger.borrow_mut();
+        ledger.highest_revision = ledger.highest_revision.max(revision);
         if let Some(tracked) = tracked
             && !site.is_write_loss_expected.get()
             && site.wipe_count.get() == wipe_count_before
         {
-            self.ledger.borrow_mut().add(revision, tracked);
+            ledger.add(revision, tracked);
         }
         Some(revision)
     }

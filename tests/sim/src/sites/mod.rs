@@ -11,6 +11,7 @@
 
 mod checks;
 mod drills;
+mod earlier_copies;
 mod faults;
 mod ledger;
 mod load;

@@ -7,7 +7,6 @@
 use kv_core::Command;
 
 use super::{CheckResult, World, load::put, operator::wait_for, site::Site};
-use crate::host::Machine;
 
 /// The number of keys that are written between the copy of the disks and the rollback.
 const LOST_KEY_COUNT: usize = 10;
@@ -50,24 +49,16 @@ impl World {
     async fn roll_back_primary(&self) -> CheckResult<i64> {
         let primary = self.primary();
         self.wait_for_catch_up(self.standby()).await?;
-        let images: Vec<_> = primary
-            .machines
-            .borrow()
-            .iter()
-            .map(Machine::copy_disks)
-            .collect();
+        let images = primary.copy_disks();
 
         for _ in 0..LOST_KEY_COUNT {
             self.write_key(primary).await;
         }
         let standby_revision = self.wait_for_catch_up(self.standby()).await?;
 
-        primary.kill();
+        primary.roll_back_disks(images);
         primary.is_write_loss_expected.set(true);
         primary.has_background_load.set(false);
-        for (machine, image) in primary.machines.borrow_mut().iter_mut().zip(images) {
-            machine.restore_disks(image);
-        }
         Ok(standby_revision)
     }
 

@@ -5,14 +5,19 @@
 use std::{fs::File, time::Duration};
 
 use kv_archive::{ArchiveError, Point, Restored};
+use kv_backup::internals::RevisionChange;
 use kv_core::{
     Command, StandbyChange,
-    internals::{Epoch, Promotion, Role, role},
+    internals::{Promotion, RevisionSkip, Role, role},
 };
 use kv_proto::copies::StandbyState;
 use tokio::time::{Instant, sleep};
 
-use super::{ARCHIVE_URL, CheckResult, SPARE_SITE, World, ledger::Contents, site::Site};
+use super::{
+    ARCHIVE_URL, CheckResult, SPARE_SITE, World,
+    ledger::{Contents, has_skipped},
+    site::Site,
+};
 use crate::net::Host;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -21,6 +26,16 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Makes `read_archive` choose the timeline that a restore without `--timeline` uses.
 pub(super) const DEFAULT_TIMELINE: Option<u32> = None;
+
+/// What a restore does by default.
+pub(super) const SKIP: RevisionChange = RevisionChange::Skip {
+    skip: RevisionSkip::KeepHistory,
+};
+
+/// `--bump-revision`, or for 0 `--skip-revisions=false`.
+pub(super) fn bump(revisions_skipped: i64) -> RevisionChange {
+    RevisionChange::Bump(kv_backup::Changes { revisions_skipped })
+}
 
 /// Waits until `probe` has a result. Returns `None` after the timeout.
 pub(super) async fn poll_within<T>(
@@ -241,9 +256,9 @@ impl World {
             };
         };
 
-        // A later epoch means that the standby has taken over without the primary, whose latest
+        // A skip means that the standby has taken over without the primary, whose latest
         // writes may be lost. Otherwise the primary has handed over, and nothing may be lost.
-        if Epoch::from_revision(contents.revision) > Epoch::from_revision(revision) {
+        if has_skipped(revision, contents.revision) {
             let other_site = &self.sites[1 - site.number];
             other_site.is_write_loss_expected.set(true);
             let required_revision = if was_complete {
@@ -282,13 +297,12 @@ impl World {
             .await
     }
 
-    /// `snapshot restore` on each machine of a site, with empty disks. `revisions_skipped` is added
-    /// to the restored revision.
+    /// `snapshot restore` on each machine of a site, with empty disks.
     pub(super) fn restore_site(
         &self,
         site: &Site,
         restored: &Restored,
-        revisions_skipped: i64,
+        revision_change: RevisionChange,
     ) -> CheckResult {
         self.trace.log(format_args!(
             "site {} is restored to revision {} of timeline {}",
@@ -297,7 +311,7 @@ impl World {
         site.wipe();
 
         for host in site.hosts() {
-            self.write_restore_files(host, restored, revisions_skipped)
+            self.write_restore_files(host, restored, revision_change)
                 .map_err(|error| format!("cannot restore: {error}"))?;
         }
         Ok(())
@@ -307,7 +321,7 @@ impl World {
         &self,
         host: Host,
         restored: &Restored,
-        revisions_skipped: i64,
+        revision_change: RevisionChange,
     ) -> anyhow::Result<()> {
         let dir = self.temp_dir.join(format!("{host}"));
         std::fs::create_dir_all(&dir)?;
@@ -317,8 +331,10 @@ impl World {
             &ignore_progress,
         )?;
         // Record which history the restored cluster continues.
-        restored.parent().save(&dir)?;
-        Ok(kv_backup::Changes { revisions_skipped }.save(&dir)?)
+        // It gets no help from the archive's other timelines, as with a backup file.
+        let issued_revision = 0;
+        restored.parent(issued_revision).save(&dir)?;
+        Ok(revision_change.save(&dir)?)
     }
 
     /// Replaces the primary with a restore, as "Restoring a cluster" in docs/operating/archive.md
@@ -333,13 +349,23 @@ impl World {
             .borrow()
             .check_keys_up_to(&contents, safe_revision)?;
 
-        let site = self.primary();
-        let revisions_skipped = if self.chance_percent(50) {
-            1_000_000
-        } else {
-            0
+        let revision_change = match self.random_in(0..4) {
+            0 => bump(0),
+            1 => bump(1_000_000),
+            _ => SKIP,
         };
-        self.restore_site(site, &restored, revisions_skipped)?;
+        self.replace_primary(&restored, revision_change)
+    }
+
+    /// Starts the primary's site from a restored state.
+    pub(super) fn replace_primary(
+        &self,
+        restored: &Restored,
+        revision_change: RevisionChange,
+    ) -> CheckResult {
+        let contents = Contents::from_restore(restored).map_err(|error| error.to_string())?;
+        let site = self.primary();
+        self.restore_site(site, restored, revision_change)?;
         self.ledger.borrow_mut().forget_lost_writes(&contents);
 
         site.is_write_loss_expected.set(false);

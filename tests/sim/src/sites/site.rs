@@ -10,7 +10,7 @@ use std::{
 
 use kv_core::{
     Command, Outcome,
-    internals::{Role, role},
+    internals::{RevisionSkip, Role, role},
 };
 use kv_node::Node;
 use kv_proto::copies::Copies;
@@ -18,7 +18,7 @@ use kv_store::SweepStep;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    host::{CrashKind, Machine},
+    host::{CrashKind, Disks, Machine},
     net::{Host, Net, Weather},
     plan::{ClusterSettings, JOINERS_MAX},
     settings::ExternalStorage,
@@ -200,6 +200,19 @@ impl Site {
             .for_each(Machine::wipe);
     }
 
+    pub(super) fn copy_disks(&self) -> Vec<Disks> {
+        let machines = self.machines.borrow();
+        machines.iter().map(Machine::copy_disks).collect()
+    }
+
+    /// Kills all nodes, and resets their disks to the result of `copy_disks`.
+    pub(super) fn roll_back_disks(&self, images: Vec<Disks>) {
+        self.kill();
+        for (machine, image) in self.machines.borrow_mut().iter_mut().zip(images) {
+            machine.restore_disks(image);
+        }
+    }
+
     pub(super) fn leader(&self) -> Option<Node> {
         let machines = self.machines.borrow();
         let leaders = machines
@@ -219,9 +232,12 @@ impl Site {
     }
 
     /// The failover state of the cluster, such as primary or standby. `None` without an up-to-date
-    /// leader.
+    /// leader, and while the cluster only looks like a standby because it skips revisions.
     pub(super) async fn role(&self) -> Option<Role> {
-        Some(self.up_to_date_leader().await?.store().with_state(role))
+        let leader = self.up_to_date_leader().await?;
+        leader.store().with_state(|state| {
+            (!RevisionSkip::is_pending(state.source().copied())).then(|| role(state))
+        })
     }
 
     /// Removes compacted revisions even if they are not archived, as `compact --physical` does.

@@ -111,4 +111,6 @@ detection_tests! {
     fenced_primary_copies_from_successor BusySwitchover "a promotion fails without any fault";
     promotion_misses_new_timeline DisasterAfterSwitchover "is lost";
     source_rollback_forgotten OlderDisks "is lost";
+    forced_promotion_skips_one_epoch EarlierCopies "is issued after";
+    rollback_reuses_revisions EarlierCopies "is issued after";
 }

@@ -253,7 +253,7 @@ pub const MISTAKES: [Mistake; 45] = [
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
-pub const MULTI_SITE_MISTAKES: [Mistake; 18] = [
+pub const MULTI_SITE_MISTAKES: [Mistake; 20] = [
     mistake(
         "conflict-counts-as-stored",
         "a merge deletes its parts after a 409, as if the merged object existed",
@@ -343,6 +343,16 @@ pub const MULTI_SITE_MISTAKES: [Mistake; 18] = [
         "source-rollback-forgotten",
         "a standby does not store that its primary was behind it, and is later seeded from it",
         "Quorate at release 0.1.4",
+    ),
+    mistake(
+        "forced-promotion-skips-one-epoch",
+        "a forced promotion skips to the next epoch, although its primary may have skipped further",
+        "Quorate at release 0.1.6",
+    ),
+    mistake(
+        "rollback-reuses-revisions",
+        "a cluster that finds its disks rolled back issues the lost revisions again",
+        "Quorate at release 0.1.6",
     ),
 ];
 

@@ -9,15 +9,14 @@
 //! accept writes at the same time. Meanwhile each cluster is a standby of the other, and the fenced
 //! one copies nothing until it has seen the other as the primary.
 //!
-//! **With force**, it first tries the same. If that fails, it skips to the next epoch, which tells
+//! **With force**, it first tries the same. If that fails, it begins a new lineage, which tells
 //! the old primary that it has been replaced.
 //!
 //! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only to the
 //! revision that the source had when the attempt began.
 //!
-//! An epoch begins at a multiple of 10^12 revisions. A primary term is the time during which one
-//! cluster is the primary. A fence names the term that it is meant for, so a late one has no
-//! effect.
+//! A primary term is the time during which one cluster is the primary. A fence names the term that
+//! it is meant for, so a late one has no effect.
 
 #[cfg(test)]
 mod tests;
