@@ -83,7 +83,7 @@ impl Keys {
         ttl_s: i64,
     ) -> Result<i64, Error> {
         let request = put_request(key, value);
-        let (response, _lease) = self.client.put_with_ttl(request, ttl_s).await?;
+        let response = self.client.put_with_ttl(request, ttl_s).await?;
         Ok(revision_of(response.header))
     }
 

@@ -27,7 +27,7 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// Pause after a failed renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The longest TTL that is taken into account, in seconds. etcd grants no longer ones.
-const TTL_MAX_S: u64 = 9_000_000_000;
+pub(crate) const TTL_MAX_S: u64 = 9_000_000_000;
 /// Minimum timeout of a renewal, so that a healthy endpoint is not marked as failed. A renewal is
 /// still abandoned when the TTL ends.
 const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(100);

@@ -8,12 +8,17 @@ use tonic::Code;
 
 use crate::autopilot::{decode_json, make_retryable_if_not_executed, request_text};
 use crate::connection::Channel;
+use crate::lease::TTL_MAX_S;
 use crate::{Client, Error, failover};
+
+/// With this lease ID plus a TTL in seconds, a put asks Quorate to create its lease. Must equal the
+/// constant of this name in `kv_core`, which this published crate cannot depend on.
+const TTL_REQUEST_BASE: i64 = -(0x54_54_4c << 36);
 
 impl Client {
     /// Writes one key that expires after `ttl_s` seconds. The key is attached to a new lease
-    /// instead of the one in the request, and the ID of that lease is returned as well. Quorate
-    /// ends the lease when the key is overwritten or deleted, unless other keys are attached.
+    /// instead of the one in the request. Quorate ends the lease when the key is overwritten or
+    /// deleted, unless other keys are attached.
     ///
     /// # Errors
     /// Those of [`Client::put`].
@@ -21,24 +26,61 @@ impl Client {
         &self,
         request: PutRequest,
         ttl_s: i64,
-    ) -> Result<(PutResponse, i64), Error> {
-        let lease = grant_implicit_lease(self, &request.key, ttl_s).await?;
-        let result = self.put(PutRequest { lease, ..request }).await;
-        if matches!(result, Err(Error::Rejected { .. })) {
-            // If this fails too, the lease still expires.
-            let _ = self.lease_revoke(lease).await;
-        }
-
-        Ok((result?, lease))
+    ) -> Result<PutResponse, Error> {
+        let put = |lease| {
+            self.put(PutRequest {
+                lease,
+                ..request.clone()
+            })
+        };
+        write_with_ttl(self, &request.key, ttl_s, put, |_| true).await
     }
 }
 
-/// Grants an implicit lease, which only provides the TTL for one put of `key`, and returns its ID.
-/// Quorate recognizes such a lease by its ID, and ends it when the key is overwritten or deleted.
+/// Calls `write` with a lease ID that gives `key` a TTL. `is_written` tells from a response whether
+/// the key was written.
+///
+/// Quorate creates the lease with the write. etcd, and a cluster with a member before release
+/// 0.2.0, reject that write, so it is repeated with a lease that is granted first.
 ///
 /// # Errors
-/// As [`Client::lease_grant`].
-pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Result<i64, Error> {
+/// Those of `write`, and of [`Client::lease_grant`].
+pub async fn write_with_ttl<T, F: Future<Output = Result<T, Error>>>(
+    client: &Client,
+    key: &[u8],
+    ttl_s: i64,
+    write: impl Fn(i64) -> F,
+    is_written: impl Fn(&T) -> bool,
+) -> Result<T, Error> {
+    // The server's error for a longer TTL comes from the grant.
+    if ttl_s <= TTL_MAX_S.cast_signed() {
+        match write(TTL_REQUEST_BASE + ttl_s.max(0)).await {
+            Err(Error::Rejected {
+                code: Code::NotFound,
+                ..
+            }) => {}
+            result => return result,
+        }
+    }
+
+    let lease = grant_implicit_lease(client, key, ttl_s).await?;
+    let result = write(lease).await;
+
+    // After an unknown outcome, revoking the lease could delete the key.
+    let is_unused = match &result {
+        Ok(response) => !is_written(response),
+        Err(error) => matches!(error, Error::Rejected { .. }),
+    };
+    if is_unused {
+        // If this fails too, the lease still expires.
+        let _ = client.lease_revoke(lease).await;
+    }
+    result
+}
+
+/// Grants a lease that only provides the TTL for one put of `key`, and returns its ID. Quorate
+/// recognizes such a lease by its ID, and ends it when the key is overwritten or deleted.
+async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Result<i64, Error> {
     let mut is_retry = false;
     loop {
         let nonce = rand::random_range(1..=i32::MAX);

@@ -131,7 +131,7 @@ pub mod internals {
         endpoint::Endpoint,
         history::serializable_history,
         key_range::ZERO_KEY,
-        lease_cleanup::{grant_implicit_lease, prune_leases},
+        lease_cleanup::{prune_leases, write_with_ttl},
         options::Options,
         password_file::{PasswordFile, read_password},
         quotas::{list_quotas, remove_quota, set_quota},

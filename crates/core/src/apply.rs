@@ -3,7 +3,8 @@
 //! `Command::As` wraps a command with its caller.
 
 use crate::auth::ChangedAuthEntry;
-use crate::ended_leases::EndedLeases;
+use crate::derived_leases::DerivedLeases;
+use crate::ended_leases::{EndedLeases, LeaseEnding};
 use crate::lease_grants::Grantor;
 use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, affects_quota_role};
 use crate::txn::{self, TxnBranch};
@@ -25,8 +26,11 @@ pub(crate) enum QuotaMode {
 /// so that all members agree, and the entries of earlier releases keep their results.
 pub(crate) struct WriteRules<'a> {
     pub(crate) quotas: QuotaMode,
-    /// If set, a write ends the implicit leases that it takes from their keys, and lists them here.
-    pub(crate) ended_leases: Option<&'a mut EndedLeases>,
+    /// If set, puts may request a TTL.
+    pub(crate) derived_leases: Option<DerivedLeases>,
+    pub(crate) ending: LeaseEnding,
+    /// Receives the leases that the write has ended.
+    pub(crate) ended_leases: &'a mut EndedLeases,
 }
 
 impl State {
@@ -49,7 +53,9 @@ impl State {
     ) -> Result<Outcome, V::Error> {
         let rules = WriteRules {
             quotas: QuotaMode::Ignore,
-            ended_leases: None,
+            derived_leases: None,
+            ending: LeaseEnding::None,
+            ended_leases: &mut EndedLeases::default(),
         };
         self.apply_with_rules(values, command, rules, effects)
     }
@@ -158,7 +164,7 @@ impl State {
         effects: &'a mut Effects,
         run: impl FnOnce(&mut CommandWriter<'a, V>) -> Result<Response, WriteError<V::Error>>,
     ) -> Result<Response, WriteError<V::Error>> {
-        let mut writer = CommandWriter::new(self, values, effects);
+        let mut writer = CommandWriter::new(self, values, effects).deriving(rules.derived_leases);
         let mut result = run(&mut writer);
         if rules.quotas == QuotaMode::Enforce
             && result.is_ok()
@@ -167,9 +173,9 @@ impl State {
             result = Err(error.into());
         }
 
-        match (&result, rules.ended_leases) {
-            (Ok(_), Some(ended_leases)) => *ended_leases = writer.commit_and_end_leases(),
-            (Ok(_), None) => writer.commit(),
+        match (&result, rules.ending) {
+            (Ok(_), LeaseEnding::None) => writer.commit(),
+            (Ok(_), ending) => *rules.ended_leases = writer.commit_and_end_leases(ending),
             (Err(_), _) => writer.roll_back(),
         }
         result

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry,
     MetadataKey, Record, Revision, Secret, Source, State, UnreadableMetadata,
-    clock_steps::RevisionTime, copy::UNKNOWN_TTL_S, nesting::decode_limited,
+    clock_steps::RevisionTime, copy::UNKNOWN_TTL_S, implicit_lease::derived_ttl_s,
+    nesting::decode_limited,
 };
 
 /// The start time of every lease that is passed to another cluster. The real time is of no use
@@ -330,7 +331,7 @@ impl SharedMetadata {
     }
 
     /// Applies the metadata steps of `changes`. If a key is attached to an unknown lease, that
-    /// lease is added with a default TTL, so that the key still expires.
+    /// lease is added with the TTL in its ID or a default one, so that the key still expires.
     ///
     /// # Errors
     /// If they contain invalid metadata.
@@ -347,7 +348,8 @@ impl SharedMetadata {
                 && kv.lease != 0
             {
                 let id = kv.lease;
-                let term = LeaseTerm::new(UNKNOWN_TTL_S, PLACEHOLDER_NOW_MS);
+                let ttl_s = derived_ttl_s(id, &kv.key).unwrap_or(UNKNOWN_TTL_S);
+                let term = LeaseTerm::new(ttl_s, PLACEHOLDER_NOW_MS);
                 let entry = self.0.entry(MetadataKey::Lease(id).to_bytes());
                 entry.or_insert(MetadataEntry::Lease { id, term });
             }

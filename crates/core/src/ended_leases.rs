@@ -1,18 +1,21 @@
-//! Ends the implicit leases that a write takes from their keys, and records their TTLs.
+//! Ends the implicit leases that a write takes from their keys.
 //!
-//! An undo has to grant such a lease again, so it needs the TTL, and evidence that the lease has
-//! neither run out nor been revoked. Both are recorded after the address of the revision's author,
-//! as in `10.0.0.9;ttl=0:60`. So they reach all members, backups, archives and standbys without a
-//! new format, and are discarded with the history that they describe.
+//! An undo needs evidence that such a lease has neither run out nor been revoked. It follows the
+//! address of the revision's author, as in `10.0.0.9;ttl=0:0`. So it reaches all members, backups,
+//! archives and standbys, and is discarded with the history that it describes.
 //!
-//! A revision can write many keys, while an address is short. Consecutive writes that end leases
-//! with the same TTL therefore share one *run*: `0:60,153:3600` means 60 s from the sub-revision 0
-//! on, and an hour from the sub-revision 153 on. A lease that does not fit is not ended, and runs
-//! out like any other.
+//! For derived leases, the constant `0:0` is enough, because their IDs contain their TTLs. Release
+//! 0.1.6 reads it as a run that has ended nothing.
+//!
+//! The TTLs of pregranted leases have to be listed, and an address is short. Consecutive writes
+//! that end leases with the same TTL therefore share one *run*: `0:60,153:3600` means 60 s from the
+//! sub-revision 0 on, and an hour from the sub-revision 153 on. A pregranted lease that does not
+//! fit is not ended, and runs out like any other.
 
 use std::collections::BTreeSet;
 
 use crate::author_name::NAME_BYTES_MAX;
+use crate::implicit_lease::LeaseKind;
 use crate::lease_table::{Detachment, LeaseTable};
 use crate::{Author, Effects};
 
@@ -30,9 +33,25 @@ struct Run {
     ttl_s: i64,
 }
 
-/// The TTLs of the implicit leases that one revision has ended.
+/// Precedes the runs if derived leases have ended. No list of runs begins like this.
+const DERIVED_MARK: Run = Run {
+    first_sub_revision: 0,
+    ttl_s: NOT_ENDED,
+};
+
+/// Which implicit leases a write ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseEnding {
+    None,
+    /// As in release 0.1.6, to which a derived lease is an explicit one.
+    Pregranted,
+    All,
+}
+
+/// The implicit leases that one revision has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndedLeases {
+    has_derived: bool,
     runs: Vec<Run>,
 }
 
@@ -42,25 +61,37 @@ impl EndedLeases {
     pub(crate) fn end(
         leases: &mut LeaseTable,
         detachments: &[(i64, Detachment)],
+        ending: LeaseEnding,
         effects: &mut Effects,
     ) -> EndedLeases {
         // A client can attach further keys to an implicit lease. Their undo needs the lease itself.
         let shared: BTreeSet<i64> = detachments
             .iter()
-            .filter(|(_, detachment)| !detachment.is_implicit)
+            .filter(|(_, detachment)| match detachment.kind {
+                LeaseKind::Explicit => true,
+                LeaseKind::Pregranted => false,
+                LeaseKind::Derived { .. } => ending != LeaseEnding::All,
+            })
             .map(|(_, detachment)| detachment.lease)
             .collect();
 
         let mut ended = EndedLeases::default();
-        for &(sub_revision, Detachment { lease, is_implicit }) in detachments {
-            if !is_implicit {
-                continue;
-            }
-
-            let is_unused = leases.keys(lease).next().is_none() && !shared.contains(&lease);
+        for &(sub_revision, Detachment { lease, kind }) in detachments {
+            let is_unused = !shared.contains(&lease) && leases.keys(lease).next().is_none();
             let term = leases.term(lease).filter(|_| is_unused);
-            let ttl_s = term.map_or(NOT_ENDED, |term| term.ttl_s);
-            if ended.push(sub_revision, ttl_s) != NOT_ENDED {
+            let unused_ttl_s = term.map_or(NOT_ENDED, |term| term.ttl_s);
+
+            let ends = match kind {
+                LeaseKind::Explicit => false,
+                LeaseKind::Pregranted => ended.push(sub_revision, unused_ttl_s) != NOT_ENDED,
+                LeaseKind::Derived { ttl_s } => {
+                    let ends = ttl_s == unused_ttl_s;
+                    test_only_bug!("many-ttls-leave-leases" => let ends = ends && ended.push(sub_revision, ttl_s) != NOT_ENDED);
+                    ended.has_derived |= ends;
+                    ends
+                }
+            };
+            if ends {
                 leases.end_implicit(lease, effects);
             }
         }
@@ -83,8 +114,17 @@ impl EndedLeases {
         ttl_s
     }
 
-    /// The TTL of the lease that the write at this sub-revision has ended, if any. The write must
-    /// be one that took its key from an implicit lease.
+    /// The TTL of the lease from which the write at this sub-revision has taken `key`, if that has
+    /// ended the lease.
+    pub fn ttl_s_of(&self, lease: i64, key: &[u8], sub_revision: i64) -> Option<i64> {
+        match LeaseKind::of(lease, key) {
+            LeaseKind::Explicit => None,
+            LeaseKind::Pregranted => self.ttl_s(sub_revision),
+            LeaseKind::Derived { ttl_s } => self.has_derived.then_some(ttl_s),
+        }
+    }
+
+    /// The TTL of the run that contains this sub-revision, if its leases were ended.
     pub fn ttl_s(&self, sub_revision: i64) -> Option<i64> {
         let mut runs = self.runs.iter();
         let run = runs.rfind(|run| run.first_sub_revision <= sub_revision)?;
@@ -96,13 +136,14 @@ impl EndedLeases {
         let Author::Client { address, .. } = author else {
             return;
         };
-        if self.runs.is_empty() {
+        if self.runs.is_empty() && !self.has_derived {
             return;
         }
 
-        let runs: Vec<String> = self
-            .runs
-            .iter()
+        let mark = self.has_derived.then_some(&DERIVED_MARK);
+        let runs: Vec<String> = mark
+            .into_iter()
+            .chain(&self.runs)
             .map(|run| format!("{}:{}", run.first_sub_revision, run.ttl_s))
             .collect();
         let field = FIELD_PREFIX.to_owned() + &runs.join(",");
@@ -116,8 +157,11 @@ impl EndedLeases {
     pub fn split_address(stored: &str) -> (&str, EndedLeases) {
         let (address, runs) = stored.split_once(FIELD_PREFIX).unwrap_or((stored, ""));
         let runs: Option<Vec<Run>> = runs.split(',').map(parse_run).collect();
-        let runs = runs.unwrap_or_default();
-        (address, EndedLeases { runs })
+        let mut runs = runs.unwrap_or_default();
+
+        let has_derived = runs.first() == Some(&DERIVED_MARK);
+        runs.drain(..usize::from(has_derived));
+        (address, EndedLeases { has_derived, runs })
     }
 }
 
@@ -140,13 +184,14 @@ mod tests {
         #[test]
         fn an_address_returns_exactly_the_recorded_ttls(
             address in "[0-9a-f:. ]{0,256}",
+            has_derived: bool,
             ttls_s in prop::collection::vec(
                 prop::sample::select(vec![NOT_ENDED, 2, 60, LeaseTerm::TTL_S_MAX]),
                 0..12,
             ),
         ) {
             let sub_revisions = (0..).map(|position| position * 300_000_000);
-            let mut ended = EndedLeases::default();
+            let mut ended = EndedLeases { has_derived, runs: Vec::new() };
             let recorded: Vec<(i64, i64)> = sub_revisions
                 .zip(ttls_s)
                 .map(|(sub_revision, ttl_s)| (sub_revision, ended.push(sub_revision, ttl_s)))
@@ -158,6 +203,7 @@ mod tests {
             let (rest, read) = EndedLeases::split_address(&stored);
 
             prop_assert!(stored.len() <= NAME_BYTES_MAX && address.starts_with(rest));
+            prop_assert_eq!(read.has_derived, has_derived);
             for (sub_revision, ttl_s) in recorded {
                 prop_assert_eq!(read.ttl_s(sub_revision).unwrap_or(NOT_ENDED), ttl_s);
             }

@@ -31,14 +31,14 @@ pub enum Grantor {
 
 impl Grantor {
     /// The grantor for a caller. `address` is the client's IP address, optionally followed by a
-    /// space and that of a proxy.
+    /// space and that of a proxy, and by the mark of a rewrite.
     pub fn new(auth: &Auth, caller: &Caller, address: &str) -> Grantor {
         match caller {
             // Without authentication, the name may be that of a balancer's certificate.
             Caller::User { name, .. } if auth.is_enabled() => {
                 Grantor::User(truncate_name(name).as_str().into())
             }
-            _ => Grantor::from_address(address.split(' ').next().unwrap_or_default()),
+            _ => Grantor::from_address(address.split([' ', ';']).next().unwrap_or_default()),
         }
     }
 
@@ -84,7 +84,16 @@ pub struct LeaseGrants {
     /// Leases share these allocations. An entry is removed with its last lease.
     by_grantor: BTreeMap<Arc<Grantor>, LeaseCounts>,
     replaced: BTreeSet<i64>,
-    ended_by_writes: u64,
+    by_writes: WriteCounts,
+}
+
+/// How many implicit leases writes have created and ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteCounts {
+    /// The derived leases.
+    pub granted: u64,
+    /// The leases from which a write has taken the key.
+    pub ended: u64,
 }
 
 /// Always equal, because none of this is replicated, and comparing two `State`s must ignore it.
@@ -120,13 +129,17 @@ impl LeaseGrants {
         self.replaced.iter().copied()
     }
 
-    /// How many implicit leases have ended with a write since this state was loaded.
-    pub fn ended_by_writes(&self) -> u64 {
-        self.ended_by_writes
+    /// What writes have done to leases since this state was loaded.
+    pub fn by_writes(&self) -> WriteCounts {
+        self.by_writes
+    }
+
+    pub(crate) fn record_grant_by_write(&mut self) {
+        self.by_writes.granted += 1;
     }
 
     pub(crate) fn record_end_by_write(&mut self) {
-        self.ended_by_writes += 1;
+        self.by_writes.ended += 1;
     }
 
     /// Counts a new lease. Returns the grantor to pass to the other methods.

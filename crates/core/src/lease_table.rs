@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::footprint::{self, LEASE_BYTES, LEASE_SET_BYTES};
-use crate::implicit_lease::is_implicit_lease;
+use crate::implicit_lease::{LeaseKind, is_implicit_lease};
 use crate::key::Key;
 use crate::lease_grants::{Grantor, LeaseGrants};
 use crate::metadata::{MetadataEntry, MetadataKey};
@@ -68,8 +68,7 @@ impl Lease {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Detachment {
     pub(crate) lease: i64,
-    /// Whether the lease was granted implicitly for that key.
-    pub(crate) is_implicit: bool,
+    pub(crate) kind: LeaseKind,
 }
 
 /// A lease in a listing.
@@ -208,6 +207,20 @@ impl LeaseTable {
         effects.remove_metadata(&MetadataKey::Lease(id));
     }
 
+    /// Creates the lease of a put with a TTL.
+    pub(crate) fn grant_derived(
+        &mut self,
+        id: i64,
+        ttl_s: i64,
+        grantor: &Grantor,
+        effects: &mut Effects,
+    ) {
+        let term = LeaseTerm::new(ttl_s, self.clock_ms);
+        self.insert(id, term, grantor);
+        self.grants.record_grant_by_write();
+        effects.set_metadata(&MetadataEntry::Lease { id, term });
+    }
+
     /// Removes an implicit lease from which a write has taken the key.
     pub(crate) fn end_implicit(&mut self, id: i64, effects: &mut Effects) {
         self.remove(id, effects);
@@ -300,21 +313,19 @@ impl LeaseTable {
 
     /// Removes a key from the set of the lease `id`. `next_id` is the lease that the key moves to.
     fn remove_key(&mut self, id: i64, key: &Key, next_id: i64) -> Detachment {
-        let is_implicit = is_implicit_lease(id, key.as_slice());
-        self.implicit_count -= u64::from(is_implicit);
+        let kind = LeaseKind::of(id, key.as_slice());
+        self.implicit_count -= u64::from(kind != LeaseKind::Explicit);
 
         let lease = self.by_id.get_mut(&id).expect("a key's lease exists");
         self.attached_bytes -= lease.detach(key);
         if lease.keys.is_empty() {
-            let is_replaced = is_implicit && is_implicit_lease(next_id, key.as_slice());
+            let is_replaced = kind == LeaseKind::Pregranted
+                && LeaseKind::of(next_id, key.as_slice()) == LeaseKind::Pregranted;
             self.grants
                 .record_last_key_removal(id, &lease.grantor, is_replaced);
         }
 
-        Detachment {
-            lease: id,
-            is_implicit,
-        }
+        Detachment { lease: id, kind }
     }
 
     /// Adds a key to the set of a lease. Returns `None` if there is no such lease.

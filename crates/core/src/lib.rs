@@ -57,6 +57,7 @@ mod changes;
 mod clock_steps;
 mod command;
 mod copy;
+mod derived_leases;
 mod effects;
 mod ended_leases;
 mod error;
@@ -155,12 +156,13 @@ pub mod internals {
     pub use crate::changes::{adjust_times, revision_times};
     // A `ClockStep` records that a clock has gone back.
     pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
+    pub use crate::derived_leases::{raise_requested_ttls, requests_ttl, ttl_request};
     pub use crate::ended_leases::EndedLeases;
-    pub use crate::implicit_lease::{implicit_lease_id, is_implicit_lease};
+    pub use crate::implicit_lease::{derived_ttl_s, implicit_lease_id, is_implicit_lease};
     pub use crate::index_scan::{KeyWrites, ValueLocation};
     // A revision that is too large for one log entry, in the form in which a standby applies it.
     pub use crate::large_revision::LargeRevision;
-    pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants};
+    pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants, WriteCounts};
     pub use crate::lease_queries::{
         LeaseUsage, has_implicit_leases, lease_grants, lease_of_key, lease_usage, leases_from,
         quota_memory_bytes,

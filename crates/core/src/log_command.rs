@@ -10,8 +10,10 @@ use bytes::Bytes;
 use crate::{
     Authorship, Caller, Command, Effects, Origin, Outcome, StandbyChange, State, Values,
     apply::{QuotaMode, WriteRules},
-    ended_leases::EndedLeases,
+    derived_leases::DerivedLeases,
+    ended_leases::{EndedLeases, LeaseEnding},
     large_revision::LargeRevision,
+    lease_grants::Grantor,
 };
 
 /// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant
@@ -60,7 +62,7 @@ pub enum LogCommand<'a> {
         /// With `None`, only leases without keys are revoked.
         key_revision_max: Option<i64>,
     },
-    /// A write that ends the implicit leases which it takes from their keys.
+    /// A write that ends the pregranted leases which it takes from their keys.
     EndingLeases {
         /// The command, with its caller.
         command: Command,
@@ -68,6 +70,18 @@ pub enum LogCommand<'a> {
         origin: Option<Origin<'a>>,
         /// Whether prefix quotas apply to it.
         has_quotas: bool,
+    },
+    /// A write that derives leases from the TTLs of its puts, and ends all implicit leases which it
+    /// takes from their keys.
+    DerivingLeases {
+        /// The command, with its caller.
+        command: Command,
+        /// When it was sent, and from where; `None` if that is unknown, or is inside the command.
+        origin: Option<Origin<'a>>,
+        /// Whether prefix quotas apply to it.
+        has_quotas: bool,
+        /// The cluster clock, from which the TTLs count. `None` if no put requests one.
+        clock_ms: Option<u64>,
     },
 }
 
@@ -91,6 +105,7 @@ impl LogCommand<'_> {
             | Self::Copy { command, .. }
             | Self::WithQuotas { command, .. }
             | Self::EndingLeases { command, .. }
+            | Self::DerivingLeases { command, .. }
             | Self::RevokeLeases { command, .. } => Some(command),
             Self::CopyLarge { .. } => None,
             Self::Amend(amendment) => amendment.command.as_ref(),
@@ -109,6 +124,7 @@ impl LogCommand<'_> {
             | Self::Copy { command, .. }
             | Self::WithQuotas { command, .. }
             | Self::EndingLeases { command, .. }
+            | Self::DerivingLeases { command, .. }
             | Self::RevokeLeases { command, .. } => Cow::Borrowed(command),
             Self::CopyLarge { revision, .. } => Cow::Owned(
                 Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node),
@@ -179,7 +195,9 @@ impl LogCommand<'_> {
             } else {
                 QuotaMode::Ignore
             },
-            ended_leases: self.ends_leases().then_some(ended_leases),
+            derived_leases: self.derived_leases(state),
+            ending: self.lease_ending(),
+            ended_leases,
         };
         state.apply_with_rules(values, command, rules, effects)
     }
@@ -188,19 +206,45 @@ impl LogCommand<'_> {
     pub fn has_quotas(&self) -> bool {
         match self {
             Self::WithQuotas { .. } => true,
-            Self::EndingLeases { has_quotas, .. } => *has_quotas,
+            Self::EndingLeases { has_quotas, .. } | Self::DerivingLeases { has_quotas, .. } => {
+                *has_quotas
+            }
             _ => false,
         }
     }
 
-    /// Whether it ends implicit leases. Their TTLs are recorded with the client's address, so a
-    /// write without one ends none.
-    fn ends_leases(&self) -> bool {
-        let Self::EndingLeases { command, .. } = self else {
-            return false;
+    /// `None` unless its puts may request a TTL.
+    fn derived_leases(&self, state: &State) -> Option<DerivedLeases> {
+        let Self::DerivingLeases {
+            command,
+            clock_ms: Some(clock_ms),
+            ..
+        } = self
+        else {
+            return None;
         };
+
         let (caller, _) = command.split();
-        *caller != Caller::Node && self.origin().is_some()
+        let address = self.origin().map_or("", |origin| origin.address);
+        let grantor = Grantor::new(state.auth(), caller, address);
+        Some(DerivedLeases::new(*clock_ms, grantor))
+    }
+
+    /// Which implicit leases it ends. That is recorded with the client's address, so a write
+    /// without one ends none.
+    fn lease_ending(&self) -> LeaseEnding {
+        let (command, ending) = match self {
+            Self::EndingLeases { command, .. } => (command, LeaseEnding::Pregranted),
+            Self::DerivingLeases { command, .. } => (command, LeaseEnding::All),
+            _ => return LeaseEnding::None,
+        };
+
+        let (caller, _) = command.split();
+        if *caller != Caller::Node && self.origin().is_some() {
+            ending
+        } else {
+            LeaseEnding::None
+        }
     }
 
     /// The authors of the revisions that it copies, if it is a copy.
@@ -214,9 +258,12 @@ impl LogCommand<'_> {
     /// Whether it contains a timestamp of the cluster clock, the replicated clock by which leases
     /// expire.
     pub fn is_stamped(&self) -> bool {
-        // `RevokeLeases` wraps a `LeaseExpire` command, but ignores its timestamp.
-        !matches!(self, Self::RevokeLeases { .. })
-            && self.command().is_some_and(Command::is_stamped)
+        match self {
+            // It wraps a `LeaseExpire` command, but ignores its timestamp.
+            Self::RevokeLeases { .. } => false,
+            Self::DerivingLeases { clock_ms, .. } => clock_ms.is_some(),
+            _ => self.command().is_some_and(Command::is_stamped),
+        }
     }
 
     /// Whether it changes a standby.
@@ -236,6 +283,10 @@ impl LogCommand<'_> {
                 ..
             }
             | Self::EndingLeases {
+                origin: Some(origin),
+                ..
+            }
+            | Self::DerivingLeases {
                 origin: Some(origin),
                 ..
             } => Some(*origin),

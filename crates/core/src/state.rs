@@ -9,7 +9,7 @@ use crate::lease_table::LeaseTable;
 use crate::metadata::MetadataEntry;
 use crate::plan::Plan;
 use crate::quota::QuotaTable;
-use crate::{Alarm, Auth, Error, KeyLookup, Put, Range, RangeResult, Revision, Source, Values};
+use crate::{Alarm, Auth, Error, KeyLookup, Range, RangeResult, Revision, Source, Values};
 
 /// The replicated state without values: revisions, the key index, and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,15 +170,6 @@ impl State {
         self.index
             .get(key)
             .is_some_and(|history| history.is_retained(at, self.compacted))
-    }
-
-    /// Rejects a put with a lease that does not exist.
-    pub(crate) fn check_lease(&self, put: &Put) -> Result<(), Error> {
-        if put.lease == 0 || self.leases.exists(put.lease) {
-            Ok(())
-        } else {
-            Err(Error::LeaseNotFound)
-        }
     }
 
     /// Whether the key exists at the current revision.

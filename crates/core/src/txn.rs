@@ -62,16 +62,20 @@ impl<'a> TxnBranch<'a> {
     }
 
     /// Rejects puts that keep the value or lease of a missing key, and puts with a missing lease.
-    pub(crate) fn check_puts(&self, state: &State) -> Result<(), Error> {
+    pub(crate) fn check_puts(
+        &self,
+        state: &State,
+        check_lease: &impl Fn(&Put) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         for step in &self.steps {
             match step {
                 TxnStep::Put(put) => {
                     if (put.ignore_value || put.ignore_lease) && !state.contains_key(&put.key) {
                         return Err(Error::KeyNotFound);
                     }
-                    state.check_lease(put)?;
+                    check_lease(put)?;
                 }
-                TxnStep::Txn(inner) => inner.check_puts(state)?,
+                TxnStep::Txn(inner) => inner.check_puts(state, check_lease)?,
                 TxnStep::Range(_) | TxnStep::DeleteRange(_) => {}
             }
         }

@@ -1,6 +1,7 @@
 //! Executes the writes of a command atomically, at one revision.
 
-use crate::ended_leases::EndedLeases;
+use crate::derived_leases::{DerivedLeases, requested_ttl_s};
+use crate::ended_leases::{EndedLeases, LeaseEnding};
 use crate::index::KeyIndex;
 use crate::key::Key;
 use crate::lease_table::Detachment;
@@ -32,6 +33,8 @@ pub(crate) struct CommandWriter<'a, V> {
     effects: &'a mut Effects,
     /// The position of this command's first record in `effects`.
     first_record_index: usize,
+    /// `None` if puts may not request a TTL.
+    derived_leases: Option<DerivedLeases>,
 }
 
 /// The values that the command's next operation sees: its own writes, then the store.
@@ -64,6 +67,14 @@ impl<'a, V: Values> CommandWriter<'a, V> {
             values,
             effects,
             first_record_index,
+            derived_leases: None,
+        }
+    }
+
+    pub(crate) fn deriving(self, derived_leases: Option<DerivedLeases>) -> Self {
+        CommandWriter {
+            derived_leases,
+            ..self
         }
     }
 
@@ -73,16 +84,20 @@ impl<'a, V: Values> CommandWriter<'a, V> {
     }
 
     /// Like [`CommandWriter::commit`], and ends the implicit leases that have lost their keys.
-    pub(crate) fn commit_and_end_leases(mut self) -> EndedLeases {
+    pub(crate) fn commit_and_end_leases(mut self, ending: LeaseEnding) -> EndedLeases {
         let mut detachments = Vec::new();
         self.publish_records(|at, detachment| detachments.push((at.sub, detachment)));
 
         // A deliberate bug that test builds can enable, to prove that the tests detect it.
         test_only_bug!("own-lease-outlives-its-key" => detachments.clear());
-        EndedLeases::end(&mut self.state.leases, &detachments, self.effects)
+        EndedLeases::end(&mut self.state.leases, &detachments, ending, self.effects)
     }
 
     fn publish_records(&mut self, mut on_detachment: impl FnMut(Revision, Detachment)) {
+        if let Some(derived_leases) = self.derived_leases.take() {
+            derived_leases.grant(&mut self.state.leases, self.effects);
+        }
+
         self.state.revision = self.visible_revision();
         for (at, record) in &self.effects.records[self.first_record_index..] {
             if let Some(detachment) = self.state.leases.apply_record(record) {
@@ -160,8 +175,18 @@ impl<'a, V: Values> CommandWriter<'a, V> {
     /// Executes a put outside a transaction. Here etcd checks the lease before the key, and in a
     /// transaction after it.
     pub(crate) fn put_outside_txn(&mut self, put: &Put) -> Result<Response, WriteError<V::Error>> {
-        self.state.check_lease(put)?;
+        self.check_lease(put)?;
         self.put(put)
+    }
+
+    /// Rejects a put with a lease that does not exist, and will not be derived from it.
+    fn check_lease(&self, put: &Put) -> Result<(), Error> {
+        let is_derived = self.derived_leases.is_some() && requested_ttl_s(put).is_some();
+        if put.lease == 0 || is_derived || self.state.leases.exists(put.lease) {
+            Ok(())
+        } else {
+            Err(Error::LeaseNotFound)
+        }
     }
 
     fn put(&mut self, put: &Put) -> Result<Response, WriteError<V::Error>> {
@@ -185,6 +210,12 @@ impl<'a, V: Values> CommandWriter<'a, V> {
         }
 
         let at = self.next_revision();
+        if let Some(derived_leases) = &mut self.derived_leases
+            && !put.ignore_lease
+        {
+            lease = derived_leases.choose_lease(&self.state.leases, put, at)?;
+        }
+
         let (create_revision, version) = self.state.index.put(&put.key, at, value.len());
         let kv = KeyValue {
             key: put.key.clone(),
@@ -262,7 +293,7 @@ impl<'a, V: Values> CommandWriter<'a, V> {
     pub(crate) fn execute_txn(&mut self, txn: &Txn) -> Result<Response, WriteError<V::Error>> {
         let branch =
             TxnBranch::choose(self.state, self.values, txn).map_err(WriteError::Storage)?;
-        branch.check_puts(self.state)?;
+        branch.check_puts(self.state, &|put| self.check_lease(put))?;
         branch.check_ranges(self.state)?;
         self.execute_branch(&branch)
     }

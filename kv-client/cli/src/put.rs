@@ -2,7 +2,7 @@
 
 mod value;
 
-use kv_client::{Client, Error, internals::grant_implicit_lease};
+use kv_client::{Client, Error, internals::write_with_ttl};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::{
     Compare, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, request_op::Request,
@@ -56,10 +56,7 @@ impl Session {
         let client = &self.client;
         let Some(expected) = extra.expected_revision() else {
             return Ok(match extra.ttl_s {
-                Some(ttl_s) => {
-                    let (response, _lease_id) = client.put_with_ttl(request, ttl_s).await?;
-                    response
-                }
+                Some(ttl_s) => client.put_with_ttl(request, ttl_s).await?,
                 None => client.put(request).await?,
             });
         };
@@ -146,20 +143,15 @@ async fn put_with_ttl_if_unchanged(
     ttl_s: i64,
     expected: i64,
 ) -> Result<PutOutcome, Error> {
-    // A TTL is implemented as a lease that is granted for this put alone.
-    let lease = grant_implicit_lease(client, &put.key, ttl_s).await?;
-    let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
-
-    // The lease is only revoked if the key was certainly not written. After an unknown outcome,
-    // revoking it could delete the key.
-    if matches!(
-        outcome,
-        Ok(PutOutcome::Conflict(_)) | Err(Error::Rejected { .. })
-    ) {
-        // If this fails too, the lease still expires.
-        let _ = client.lease_revoke(lease).await;
-    }
-    outcome
+    let write = |lease| {
+        let put = PutRequest {
+            lease,
+            ..put.clone()
+        };
+        put_if_unchanged(client, put, expected)
+    };
+    let is_written = |outcome: &PutOutcome| matches!(outcome, PutOutcome::Written(_));
+    write_with_ttl(client, &put.key, ttl_s, write, is_written).await
 }
 
 fn conflict_failure(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {

@@ -147,16 +147,17 @@ impl SpaceMonitor {
         !self.may_use(Feature::PrefixQuotas)
     }
 
-    /// Whether keys have implicit leases, and writes may end them.
-    pub(crate) fn ends_implicit_leases(&self) -> bool {
-        self.may_use(Feature::EndingLeases) && self.store.with_state(has_implicit_leases)
+    /// Whether any key is attached to its implicit lease.
+    pub(crate) fn has_implicit_leases(&self) -> bool {
+        self.store.with_state(has_implicit_leases)
     }
 
     pub(crate) fn set_cluster_version(&self, version: u32) {
         self.cluster_version.store(version, Ordering::Relaxed);
     }
 
-    fn may_use(&self, feature: Feature) -> bool {
+    /// Whether the cluster's version of the protocol includes a feature.
+    pub(crate) fn may_use(&self, feature: Feature) -> bool {
         self.cluster_version.load(Ordering::Relaxed) >= feature.min_protocol()
     }
 

@@ -519,6 +519,31 @@ fn cluster_configs_and_large_copies_match_golden_file() {
             },
         ),
         (
+            "DerivingLeases",
+            LogCommand::DerivingLeases {
+                command: Command::Put(kv_core::Put {
+                    key: "k".into(),
+                    lease: kv_core::internals::ttl_request(60).unwrap(),
+                    ..kv_core::Put::default()
+                }),
+                origin: None,
+                has_quotas: false,
+                clock_ms: Some(1000),
+            },
+        ),
+        (
+            "DerivingLeases without a clock",
+            LogCommand::DerivingLeases {
+                command: Command::DeleteRange(kv_core::DeleteRange {
+                    key: "k".into(),
+                    ..kv_core::DeleteRange::default()
+                }),
+                origin: None,
+                has_quotas: true,
+                clock_ms: None,
+            },
+        ),
+        (
             "CopyLarge",
             LogCommand::CopyLarge {
                 revision: large_revision_sample(),

@@ -9,7 +9,7 @@ use kv_core::{
     Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn,
     internals::{Amendment, LogCommand},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     FormatError, Record,
@@ -31,6 +31,13 @@ const REVOCATION_VERSION: u8 = 6;
 /// The frame version of [`LogCommand::EndingLeases`]. Its body is a byte that says whether prefix
 /// quotas apply, followed by the body of version 1.
 const ENDING_LEASES_VERSION: u8 = 7;
+/// The frame version of [`LogCommand::DerivingLeases`]. Its body is a [`DerivingPrefix`], followed
+/// by the body of version 1.
+const DERIVING_LEASES_VERSION: u8 = 8;
+
+/// Whether prefix quotas apply, and the cluster clock in little endian. Unlike a number, an array
+/// has a fixed length.
+type DerivingPrefix = (bool, Option<[u8; 8]>);
 
 /// The variant index of [`Caller::User`]. An origin is encoded as such a caller.
 const CALLER_USER_TAG: u8 = 2;
@@ -138,6 +145,21 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
                 has_quotas,
             })
         }
+        DERIVING_LEASES_VERSION => {
+            let prefix_bytes = match body {
+                [_has_quotas, 0, ..] => 2,
+                _ => 2 + size_of::<u64>(),
+            };
+            let (prefix, unmarked) = body.split_at(body.len().min(prefix_bytes));
+            let (has_quotas, clock): DerivingPrefix = frame::deserialize(prefix)?;
+            let (command, origin) = decode_unmarked(frame, unmarked)?;
+            Ok(LogCommand::DerivingLeases {
+                command,
+                origin,
+                has_quotas,
+                clock_ms: clock.map(u64::from_le_bytes),
+            })
+        }
         _ => decode_body(frame, version, body),
     }
 }
@@ -154,17 +176,25 @@ fn decode_unmarked<'a>(
     }
 }
 
+/// Turns an encoded [`Command`] into an encoded [`LogCommand::DerivingLeases`].
+///
+/// # Errors
+/// If the frame is damaged, or contains something else.
+pub(crate) fn mark_deriving_leases(
+    frame: &[u8],
+    has_quotas: bool,
+    clock_ms: Option<u64>,
+) -> Result<Bytes, FormatError> {
+    let prefix: DerivingPrefix = (has_quotas, clock_ms.map(u64::to_le_bytes));
+    mark(frame, DERIVING_LEASES_VERSION, &prefix)
+}
+
 /// Turns an encoded [`Command`] into an encoded [`LogCommand::EndingLeases`].
 ///
 /// # Errors
 /// If the frame is damaged, or contains something else.
 pub(crate) fn mark_ending_leases(frame: &[u8], has_quotas: bool) -> Result<Bytes, FormatError> {
-    match frame::verify_and_split(frame)? {
-        (PLAIN_VERSION, body) => {
-            frame::encode_with_suffix(ENDING_LEASES_VERSION, &has_quotas, body)
-        }
-        (version, _) => Err(FormatError::UnknownVersion(version)),
-    }
+    mark(frame, ENDING_LEASES_VERSION, &has_quotas)
 }
 
 /// Turns an encoded [`Command`] into an encoded [`LogCommand::WithQuotas`].
@@ -172,10 +202,15 @@ pub(crate) fn mark_ending_leases(frame: &[u8], has_quotas: bool) -> Result<Bytes
 /// # Errors
 /// If the frame is damaged, or contains something else.
 pub(crate) fn mark_with_quotas(frame: &[u8]) -> Result<Bytes, FormatError> {
+    // The body stays the same, and `()` adds nothing before it.
+    mark(frame, WITH_QUOTAS_VERSION, &())
+}
+
+/// Gives a frame of version 1 another version, and inserts `prefix` before its body.
+fn mark(frame: &[u8], version: u8, prefix: &impl Serialize) -> Result<Bytes, FormatError> {
     match frame::verify_and_split(frame)? {
-        // The body stays the same, and `()` adds nothing before it.
-        (PLAIN_VERSION, body) => frame::encode_with_suffix(WITH_QUOTAS_VERSION, &(), body),
-        (version, _) => Err(FormatError::UnknownVersion(version)),
+        (PLAIN_VERSION, body) => frame::encode_with_suffix(version, prefix, body),
+        (other, _) => Err(FormatError::UnknownVersion(other)),
     }
 }
 
@@ -245,6 +280,7 @@ pub(super) fn required_protocol(frame_version: u8) -> u32 {
         WITH_QUOTAS_VERSION => Feature::PrefixQuotas.min_protocol(),
         REVOCATION_VERSION => Feature::BulkRevocation.min_protocol(),
         ENDING_LEASES_VERSION => Feature::EndingLeases.min_protocol(),
+        DERIVING_LEASES_VERSION => Feature::DerivedLeases.min_protocol(),
         _ => PROTOCOL,
     }
 }
@@ -292,6 +328,12 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
             origin,
             has_quotas,
         } => mark_ending_leases(&encode_unmarked(command, *origin)?, *has_quotas),
+        LogCommand::DerivingLeases {
+            command,
+            origin,
+            has_quotas,
+            clock_ms,
+        } => mark_deriving_leases(&encode_unmarked(command, *origin)?, *has_quotas, *clock_ms),
         LogCommand::RevokeLeases {
             command,
             key_revision_max,

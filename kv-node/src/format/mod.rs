@@ -46,8 +46,8 @@ pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
 // The origin of a command says when and from where it was sent.
 // `mark_with_quotas` turns an encoded command into one to which prefix quotas apply.
 pub(crate) use log_command::{
-    decode_command, decode_command_with_origin, encode_command, mark_ending_leases,
-    mark_with_quotas,
+    decode_command, decode_command_with_origin, encode_command, mark_deriving_leases,
+    mark_ending_leases, mark_with_quotas,
 };
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.

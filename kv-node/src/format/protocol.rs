@@ -7,7 +7,7 @@ use kv_core::internals::LogCommand;
 
 /// The newest version that this build speaks. It is a literal because it sizes an array: with a
 /// call of `Formats::new` in its value, an optimized build fails with a cycle in the compiler.
-pub(crate) const PROTOCOL: u32 = 5;
+pub(crate) const PROTOCOL: u32 = 6;
 const _: () = assert!(PROTOCOL == Formats::NEWEST.protocol);
 /// The oldest version that this build speaks. Consecutive releases must have one in common.
 pub(crate) const PROTOCOL_MIN: u32 = 1;
@@ -35,10 +35,12 @@ pub(crate) enum Feature {
     PrefixQuotas,
     /// One log entry revokes many leases, before they expire.
     BulkRevocation,
-    /// A write ends the implicit leases that it takes from their keys.
+    /// A write ends the pregranted leases that it takes from their keys.
     EndingLeases,
     /// The cluster's configuration says that long leases need no restart in the next term.
     LeaseCheckpoints,
+    /// A put with a TTL creates its own lease.
+    DerivedLeases,
 }
 
 impl Feature {
@@ -52,6 +54,7 @@ impl Feature {
             Feature::ClusterConfig => 3,
             Feature::TokenSalt | Feature::PrefixQuotas | Feature::BulkRevocation => 4,
             Feature::EndingLeases | Feature::LeaseCheckpoints => 5,
+            Feature::DerivedLeases => 6,
         }
     }
 
@@ -65,6 +68,7 @@ impl Feature {
             LogCommand::WithQuotas { .. } => Some(Feature::PrefixQuotas),
             LogCommand::RevokeLeases { .. } => Some(Feature::BulkRevocation),
             LogCommand::EndingLeases { .. } => Some(Feature::EndingLeases),
+            LogCommand::DerivingLeases { .. } => Some(Feature::DerivedLeases),
         }
     }
 }
@@ -86,6 +90,7 @@ const FORMAT_CHANGES: &[([u32; 3], Formats)] = &[
     ([0, 1, 3], Formats::new(3, 4)),
     ([0, 1, 5], Formats::new(4, 4)),
     ([0, 1, 6], Formats::new(5, 4)),
+    ([0, 2, 0], Formats::new(6, 4)),
 ];
 
 impl Formats {

@@ -2,7 +2,10 @@
 //! them. The exception is renewals that do not go through the log, which only the leader counts,
 //! as in etcd.
 
-use kv_core::{Outcome, Response, internals::LogCommand};
+use kv_core::{
+    Outcome, Response,
+    internals::{LogCommand, WriteCounts},
+};
 use metrics::{Counter, Histogram};
 
 use super::catalog;
@@ -32,9 +35,12 @@ impl LeaseMetrics {
         }
     }
 
-    /// Counts implicit leases that have ended with a write of their keys.
-    pub(crate) fn record_ended_by_writes(&self, leases: u64) {
-        self.revoked.increment(leases);
+    /// Counts the implicit leases that writes have created and ended between two counts.
+    pub(crate) fn record_writes(&self, before: WriteCounts, after: WriteCounts) {
+        self.granted
+            .increment(after.granted.saturating_sub(before.granted));
+        self.revoked
+            .increment(after.ended.saturating_sub(before.ended));
     }
 
     /// Counts the outcomes of applied commands.

@@ -16,6 +16,7 @@ from launcher.processes import Failure, output_of
 from .cluster import MeasuredCluster, start_empty_cluster
 from .command_line import Parser, decimal_text, int_at_least, print_progress, run_benchmark
 from .load import LoadResult, in_background, run_load
+from .undo_ttl import compare_ttl_keys
 
 PREFIX = "quorate-bench/live/"
 VALUE_BYTES = 3000
@@ -36,7 +37,10 @@ def main(description: str) -> int:
     add("--seconds", type=decimal_text, default="20")
     add("--kill-leader", action="store_true")
     add("--import", action="store_true", dest="imports")
-    return run_benchmark(_measure_all, parser.parse_args())
+    add("--ttl-keys", type=int_at_least(1))
+    add("--rounds", type=int_at_least(1), default=3)
+    args = parser.parse_args()
+    return run_benchmark(compare_ttl_keys if args.ttl_keys else _measure_all, args)
 
 
 def summary(

@@ -45,7 +45,7 @@ async fn concurrent_refreshes_leave_one_lease() {
 }
 
 #[tokio::test]
-async fn a_deletion_ends_the_lease_of_a_key_and_its_undo_grants_it_again() {
+async fn a_deletion_ends_the_lease_of_a_key_and_its_undo_restores_the_ttl() {
     let cluster = Launcher::new(3).start().await;
     let follower = (cluster.leader().await + 1) % 3;
     let client = &cluster.client_of([follower]);
@@ -54,12 +54,14 @@ async fn a_deletion_ends_the_lease_of_a_key_and_its_undo_grants_it_again() {
     run("quota set app/ --keys 10").assert_success();
 
     let request = put_request("app/session", "alive");
-    let (written, lease) = client.put_with_ttl(request, LEASE_TTL_S).await.unwrap();
+    let written = client.put_with_ttl(request, LEASE_TTL_S).await.unwrap();
     run("del app/ --prefix").assert_success();
     assert_eq!(lease_count(client).await, 0);
 
     let deletion = written.header.unwrap().revision + 1;
     run(&format!("undo {deletion} --yes")).assert_success();
+    let lease = client.lease_leases().await.unwrap().leases[0].id;
+    run(&format!("lease keep-alive --once {lease:x}")).assert_success();
     let restored = run(&format!("lease timetolive {lease:x} --keys")).assert_success();
     assert!(restored.contains("TTL(3600s)"), "{restored}");
     assert!(restored.contains("[app/session]"), "{restored}");
@@ -67,6 +69,25 @@ async fn a_deletion_ends_the_lease_of_a_key_and_its_undo_grants_it_again() {
     // The recorded TTLs are not shown as a part of the author.
     let history = run("history app/session -w json").assert_success();
     assert!(!history.contains("ttl"), "{history}");
+}
+
+#[tokio::test]
+async fn a_cluster_that_is_compatible_with_0_1_6_serves_puts_with_a_ttl() {
+    let cluster = Launcher::new(1)
+        .flags(["--compatible-with=0.1.6"])
+        .start()
+        .await;
+    let run = |line: &str| client_command(&cluster.endpoints(), line).run();
+    let url = format!("{}/v1/kv/alive?ttl=1h", cluster.urls()[0]);
+
+    run("put alive 1 --ttl 1h --if-absent").assert_success();
+    run("put alive 2 --ttl 1h").assert_success();
+    run("put alive 3 --ttl 1h --if-absent").assert_failure(4, "already exists");
+    let response = http_client().put(url).body("4").send().await.unwrap();
+
+    let leases = cluster.client().lease_leases().await.unwrap().leases;
+    let ids: Vec<String> = leases.iter().map(|lease| lease.id.to_string()).collect();
+    assert_eq!(ids, [response.headers()["quorate-lease"].to_str().unwrap()]);
 }
 
 #[tokio::test]
@@ -89,11 +110,11 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
         }
     }
     run("lease grant 3600").assert_failure(1, TOO_MANY_LEASES);
-    // A refresh only replaces a lease, whereas a new key with a TTL adds one.
-    for (key, status) in [("held", 200), ("new", 429)] {
-        let request = http_client().put(format!("{endpoint}/v1/kv/{key}?ttl=1h"));
-        assert_eq!(request.body("1").send().await.unwrap().status(), status);
-    }
+    // The lease of a put with a TTL is never without its key, so the limit does not apply.
+    let request = http_client().put(format!("{endpoint}/v1/kv/held?ttl=1h"));
+    assert_eq!(request.body("1").send().await.unwrap().status(), 200);
+    run("put new 1 --ttl 1h").assert_success();
+    run("del new").assert_success();
     put(&client, "a", "1").await.unwrap();
 
     // With authentication, clients are told apart by user instead of by address, so `app` can still

@@ -2,20 +2,23 @@
 //!
 //! An *implicit* lease is granted for a single put with a TTL, and ends with the next write of the
 //! key. In a log of release 0.1.5, the next such put leaves it without keys instead, as *replaced*.
+//! It is *derived* if the put itself has created it.
 
 use std::net::Ipv4Addr;
 
 use kv_core::internals::{
-    GRANTORS_MAX, Grantor, LogCommand, implicit_lease_id, lease_grants, lease_usage,
-    quota_memory_bytes,
+    GRANTORS_MAX, Grantor, LogCommand, derived_ttl_s, implicit_lease_id, lease_grants,
+    lease_of_key, lease_usage, quota_memory_bytes, raise_requested_ttls, ttl_request,
 };
 use kv_core::{
-    Caller, Command, DeleteRange, Effects, LeaseExpire, LeaseGrant, Op, Put, State, Txn,
+    Caller, Command, DeleteRange, Effects, Error, LeaseExpire, LeaseGrant, Op, Put, State, Txn,
 };
 
 use crate::memory_store::MemoryStore;
 
 const NO_ADDRESS: &str = "";
+const CLIENT_ADDRESS: &str = "10.0.0.1";
+const CLOCK_MS: u64 = 5000;
 
 #[derive(Default)]
 struct Fixture {
@@ -25,6 +28,10 @@ struct Fixture {
 
 impl Fixture {
     fn apply(&mut self, entry: &LogCommand<'_>) {
+        self.try_apply(entry).expect("it is valid");
+    }
+
+    fn try_apply(&mut self, entry: &LogCommand<'_>) -> Result<(), Error> {
         let command = entry.command().expect("the entry has a command");
         let mut effects = Effects::default();
         let outcome = entry.apply_resolved(
@@ -36,7 +43,7 @@ impl Fixture {
         );
 
         self.store.save_effects(effects);
-        outcome.expect("no read fails").result.expect("it is valid");
+        outcome.expect("no read fails").result.map(drop)
     }
 
     fn grant(&mut self, id: i64, address: &str) {
@@ -145,6 +152,137 @@ fn a_write_ends_the_implicit_lease_only_if_its_entry_says_so() {
             assert!(fixture.state.leases().eq(expected), "{entry:?}");
         }
     }
+}
+
+fn put_with_ttl(key: &str, ttl_s: i64) -> Put {
+    Put {
+        key: key.to_owned().into(),
+        lease: ttl_request(ttl_s).expect("the TTL is valid"),
+        ..Put::default()
+    }
+}
+
+fn txn_of(puts: impl IntoIterator<Item = Put>) -> Command {
+    Command::Txn(Txn {
+        success: puts.into_iter().map(Op::Put).collect(),
+        ..Txn::default()
+    })
+}
+
+fn delete_all() -> Command {
+    Command::DeleteRange(DeleteRange {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: false,
+    })
+}
+
+fn deriving(write: Command) -> LogCommand<'static> {
+    LogCommand::DerivingLeases {
+        command: write.sent(Caller::Anonymous, 0, CLIENT_ADDRESS.into()),
+        origin: None,
+        has_quotas: false,
+        clock_ms: Some(CLOCK_MS),
+    }
+}
+
+fn ending_pregranted(write: Command) -> LogCommand<'static> {
+    LogCommand::EndingLeases {
+        command: write.sent(Caller::Anonymous, 0, CLIENT_ADDRESS.into()),
+        origin: None,
+        has_quotas: false,
+    }
+}
+
+#[test]
+fn each_put_with_a_ttl_replaces_the_lease_of_its_key() {
+    let mut fixture = Fixture::default();
+    let mut earlier_leases = Vec::new();
+    for _ in 0..3 {
+        fixture.apply(&deriving(Command::Put(put_with_ttl("k", 60))));
+
+        let lease = lease_of_key(&fixture.state, b"k");
+        assert_eq!(derived_ttl_s(lease, b"k"), Some(60));
+        assert!(fixture.state.lease_ends().eq([(CLOCK_MS + 60_000, lease)]));
+        assert!(!earlier_leases.contains(&lease));
+        earlier_leases.push(lease);
+    }
+
+    let client = Grantor::Address(CLIENT_ADDRESS.parse().unwrap());
+    assert_eq!(lease_grants(&fixture.state).counts_for(&client).count, 1);
+}
+
+#[test]
+fn a_write_that_is_rejected_or_takes_another_branch_creates_no_lease() {
+    let mut fixture = Fixture::default();
+    let without_lease = Put {
+        key: "k2".into(),
+        lease: 7,
+        ..Put::default()
+    };
+    let rejected = txn_of([put_with_ttl("k1", 60), without_lease]);
+    let other_branch = Command::Txn(Txn {
+        failure: vec![Op::Put(put_with_ttl("k1", 60))],
+        ..Txn::default()
+    });
+
+    let result = fixture.try_apply(&deriving(rejected));
+    assert_eq!(result, Err(Error::LeaseNotFound));
+    fixture.apply(&deriving(other_branch));
+    assert_eq!((fixture.state.keys(), fixture.state.leases().len()), (0, 0));
+}
+
+#[test]
+fn a_deletion_ends_any_number_of_leases_with_any_ttls() {
+    let mut fixture = Fixture::default();
+    let ttls_s = (0..300).map(|number| [60, 86_400, 100_000_000 + number][number as usize % 3]);
+    let puts = ttls_s
+        .enumerate()
+        .map(|(number, ttl_s)| put_with_ttl(&format!("k{number}"), ttl_s));
+    fixture.apply(&deriving(txn_of(puts)));
+    assert_eq!(fixture.state.leases().len(), 300);
+
+    fixture.apply(&deriving(delete_all()));
+    assert_eq!(fixture.state.leases().len(), 0);
+}
+
+#[test]
+fn a_derived_lease_never_takes_an_id_that_is_in_use() {
+    let put = deriving(Command::Put(put_with_ttl("k", 60)));
+    let mut undisturbed = Fixture::default();
+    undisturbed.apply(&put);
+    let taken = lease_of_key(&undisturbed.state, b"k");
+
+    let mut fixture = Fixture::default();
+    fixture.grant(taken, NO_ADDRESS);
+    fixture.apply(&put);
+    assert_ne!(lease_of_key(&fixture.state, b"k"), taken);
+}
+
+#[test]
+fn entries_of_earlier_releases_neither_derive_leases_nor_end_derived_ones() {
+    let put = Command::Put(put_with_ttl("k", 60));
+    for entry in [LogCommand::Plain, ending_pregranted] {
+        let mut fixture = Fixture::default();
+        let result = fixture.try_apply(&entry(put.clone()));
+        assert_eq!(result, Err(Error::LeaseNotFound));
+
+        fixture.apply(&deriving(put.clone()));
+        fixture.apply(&entry(delete_all()));
+        assert_eq!(fixture.state.leases().len(), 1);
+    }
+}
+
+#[test]
+fn only_requested_ttls_below_the_minimum_are_raised() {
+    let with_ttls = |short_ttl_s| {
+        let puts = [put_with_ttl("k1", short_ttl_s), put_with_ttl("k2", 60)];
+        txn_of(puts.into_iter().chain([Put::default()]))
+    };
+
+    let mut command = with_ttls(1);
+    raise_requested_ttls(&mut command, 8);
+    assert_eq!(command, with_ttls(8));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use bytes::Bytes;
 use kv_core::{
     Authorship, Caller, Command, Effects, KeyRange, KeyValue, Record, Revision, State, Values,
-    internals::LogCommand,
+    internals::{LogCommand, requests_ttl},
 };
 
 use super::{
@@ -163,9 +163,13 @@ impl Salvage {
 
         let mut dependencies =
             CommandDependencies::from_command(command, self.state.auth().is_enabled());
-        if log_command.has_quotas() || matches!(log_command, LogCommand::RevokeLeases { .. }) {
+        if log_command.has_quotas()
+            || matches!(log_command, LogCommand::RevokeLeases { .. })
+            || requests_ttl(command)
+        {
             // Whether a write stays within a prefix quota depends on all other keys with that
             // prefix. Whether `RevokeLeases` revokes a lease depends on the keys attached to it.
+            // The ID of a derived lease depends on the revision.
             dependencies.require(RequiredState::Keys);
         }
 

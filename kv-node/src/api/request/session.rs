@@ -25,7 +25,8 @@ use futures::{
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
     AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Response,
-    Txn, internals::AccessRequest,
+    Txn,
+    internals::{AccessRequest, raise_requested_ttls},
 };
 use kv_proto::{
     Method,
@@ -737,10 +738,11 @@ impl Session {
     /// Proposes a command. Returns the revision after it, and the response.
     pub(in crate::api) async fn propose(
         &self,
-        command: Command,
+        mut command: Command,
     ) -> Result<(i64, Response), ApiError> {
         let timer = RequestTimer::start_write(self);
         let caller = self.prepare_write(&command).await?;
+        raise_requested_ttls(&mut command, self.node().lease_ttl_s_min());
 
         // This node has ignored the token, because it considers authentication disabled. If it has
         // not yet applied the entry that enables it, the command is rejected as anonymous. In that

@@ -8,7 +8,8 @@ use axum::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use kv_core::{
-    Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, internals::CommandResponse,
+    Command, DeleteRange, Error, KeyValue, LeaseRevoke, Put, Range, Revision,
+    internals::{CommandResponse, ttl_request},
 };
 use serde_json::json;
 
@@ -17,12 +18,15 @@ use super::{
     query::Query,
     text::KeyValueJson,
 };
-use crate::api::{
-    errors::ApiError,
-    etcd::lease::grant_implicit_lease,
-    large_responses::admission::{MemoryClaim, ResponseEncoding},
-    request::session::Session,
-    web::{body, problem::Problem},
+use crate::{
+    api::{
+        errors::ApiError,
+        etcd::lease::grant_implicit_lease,
+        large_responses::admission::{MemoryClaim, ResponseEncoding},
+        request::session::Session,
+        web::{body, problem::Problem},
+    },
+    format::protocol::Feature,
 };
 
 /// The store's current revision.
@@ -103,25 +107,16 @@ pub(super) async fn put(
         .check_size(key.len().saturating_add(value.len()))
         .await?;
 
-    // With `?ttl=`, the node grants a lease for this key alone.
-    let lease = match query.ttl_s {
-        Some(ttl_s) => Box::pin(grant_implicit_lease(session, &key, ttl_s)).await?,
-        None => NO_LEASE,
-    };
-
     let put = Put {
         key,
         value,
-        lease,
         prev_kv: query.with_prev,
         ..Put::default()
     };
-    let result = propose_write(session, KeyWrite::Put(put), precondition).await;
-    if lease != NO_LEASE && result.as_ref().is_err_and(Problem::is_not_executed) {
-        // No key uses the lease that was granted for this put. If revoking it fails too, it still
-        // expires.
-        let _ = Box::pin(session.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
-    }
+    let result = match query.ttl_s {
+        Some(ttl_s) => Box::pin(propose_with_ttl(session, put, ttl_s, precondition)).await,
+        None => propose_write(session, KeyWrite::Put(put), precondition).await,
+    };
 
     match result? {
         (revision, CommandResponse::Put { prev_kv }) => {
@@ -135,7 +130,7 @@ pub(super) async fn put(
             let mut headers = revision_headers(revision);
             headers.insert(MOD_REVISION_HEADER, HeaderValue::from(revision));
             headers.insert(header::ETAG, etag(revision));
-            if lease != NO_LEASE {
+            if let Some(lease) = query.ttl_s.and_then(|_| lease_of_put(session, revision)) {
                 headers.insert(LEASE_HEADER, HeaderValue::from(lease));
             }
 
@@ -145,6 +140,53 @@ pub(super) async fn put(
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
     }
+}
+
+/// Like [`propose_write`], for a put with a TTL. While a member cannot derive the lease from the
+/// put, it is granted first.
+async fn propose_with_ttl(
+    session: &Session,
+    put: Put,
+    ttl_s: i64,
+    precondition: Option<Precondition>,
+) -> Result<(i64, CommandResponse), Problem> {
+    let key = put.key.clone();
+    let with_lease = |lease| {
+        KeyWrite::Put(Put {
+            lease,
+            ..put.clone()
+        })
+    };
+
+    if let Some(request) = ttl_request(ttl_s)
+        && session.node().may_use(Feature::DerivedLeases)
+    {
+        let command = with_lease(request).into_command(precondition);
+        match session.propose(command).await {
+            // The leader learns of a rollback before this node does.
+            Err(ApiError::Refused(Error::LeaseNotFound)) => {}
+            result => return unwrap_write(result?, precondition),
+        }
+    }
+
+    let lease = grant_implicit_lease(session, &key, ttl_s).await?;
+    let result = propose_write(session, with_lease(lease), precondition).await;
+    if result.as_ref().is_err_and(Problem::is_not_executed) {
+        // If revoking the unused lease fails too, it still expires.
+        let revoke = Command::LeaseRevoke(LeaseRevoke { id: lease });
+        let _ = session.propose(revoke).await;
+    }
+    result
+}
+
+/// The lease of the put that this node has just applied at `revision`. `None` if the put has
+/// already been replaced and compacted, or cannot be read: it has succeeded nevertheless.
+fn lease_of_put(session: &Session, revision: i64) -> Option<i64> {
+    let at = Revision {
+        main: revision,
+        sub: 0,
+    };
+    Some(session.node().store().put_at(at).ok()??.lease)
 }
 
 /// Deletes a key.
@@ -184,7 +226,16 @@ async fn propose_write(
     write: KeyWrite,
     precondition: Option<Precondition>,
 ) -> Result<(i64, CommandResponse), Problem> {
-    let (revision, response) = session.propose(write.into_command(precondition)).await?;
+    let proposed = session.propose(write.into_command(precondition)).await?;
+    unwrap_write(proposed, precondition)
+}
+
+/// Takes the response to a write out of that to the transaction for its precondition.
+fn unwrap_write(
+    proposed: (i64, CommandResponse),
+    precondition: Option<Precondition>,
+) -> Result<(i64, CommandResponse), Problem> {
+    let (revision, response) = proposed;
     if precondition.is_none() {
         return Ok((revision, response));
     }

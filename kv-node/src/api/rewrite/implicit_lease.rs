@@ -1,33 +1,40 @@
 //! Chooses the lease for a restored value that was written with a TTL.
 //!
 //! The implicit lease of such a value ends with the next write of its key. That is no reason to
-//! leave the value out, unlike an expiry or a revocation. The history tells them apart, because a
-//! write records the TTL of each lease that it ends, see [`EndedLeases`]. Such a lease counts as
-//! running for one more TTL, which is the longest that it could have had left.
+//! leave the value out, unlike an expiry or a revocation. The author of that write tells them
+//! apart, see [`EndedLeases`]. A lease that a write has ended counts as running for one more TTL,
+//! which is the longest that it could have had left.
 //!
 //! Refreshing a key replaces its lease, where other applications would renew theirs. So a value
-//! also returns if the last of those leases is running, and never if that one was revoked.
+//! also returns if the last of those leases is running. It never returns if that one was revoked,
+//! or the one that the key got after it was recreated.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use kv_core::{
     Author, Authorship, Revision,
     internals::{EndedLeases, KeyWrites, is_implicit_lease, lease_of_key},
 };
+use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::Store;
 
-use super::error::RewriteError;
+use super::{
+    error::RewriteError,
+    select::{Candidate, ValueSource},
+};
 
 /// Maximum number of a key's puts that are read in one search for a lease.
 const PUTS_READ_MAX: usize = 64;
+/// Maximum number of groups of authors that are kept, at about 16 kB each.
+const AUTHOR_GROUPS_MAX: usize = 2048;
 
 /// A lease for a restored value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoredLease {
     pub(super) id: i64,
     pub(super) ttl_s: i64,
-    /// Whether it has to be granted again.
-    pub(super) needs_grant: bool,
+    /// Whether the value needs a new lease with this TTL.
+    pub(super) has_ended: bool,
 }
 
 /// What became of an implicit lease.
@@ -56,14 +63,41 @@ pub(super) struct LeasedPut {
     pub(super) lease: i64,
 }
 
+/// A write of a key, and whether it is a deletion.
+type Write = (Revision, bool);
+
+/// What the author of a revision says about the leases that it took keys from.
+struct Cause {
+    revision: i64,
+    unix_ms: u64,
+    is_expiry: bool,
+    ended_leases: EndedLeases,
+}
+
+impl From<Authorship> for Cause {
+    fn from(authorship: Authorship) -> Cause {
+        Cause {
+            revision: authorship.revision,
+            unix_ms: authorship.unix_ms,
+            is_expiry: matches!(authorship.author, Author::Expiry { .. }),
+            ended_leases: match &authorship.author {
+                Author::Client { address, .. } => EndedLeases::split_address(address).1,
+                _ => EndedLeases::default(),
+            },
+        }
+    }
+}
+
 /// Looks up the leases of keys in the history.
 pub(super) struct LeaseHistory<'a> {
     store: &'a Store,
     current_revision: i64,
     /// The time in milliseconds since 1970.
     now_ms: u64,
-    /// The authors that have been read. Many keys share a revision.
-    authors: BTreeMap<i64, Option<Authorship>>,
+    /// The leases of the puts that have been read.
+    leases: BTreeMap<Revision, i64>,
+    /// By the first revision of a group of authors, which the store can only decode as a whole.
+    causes: BTreeMap<i64, Vec<Cause>>,
 }
 
 impl<'a> LeaseHistory<'a> {
@@ -72,79 +106,111 @@ impl<'a> LeaseHistory<'a> {
             store,
             current_revision,
             now_ms,
-            authors: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            causes: BTreeMap::new(),
         }
+    }
+
+    /// Reads the puts that these keys most likely need, in the order in which they are stored. One
+    /// by one, each would cost the decompression of its neighbours.
+    pub(super) fn read_ahead(&mut self, candidates: &[Candidate<'_>]) {
+        let likely_puts = candidates.iter().map(|key| self.likely_puts(key));
+        let positions: Vec<Revision> = likely_puts.flatten().flatten().collect();
+        let Some(oldest) = positions.iter().min() else {
+            return;
+        };
+
+        // After an error, the puts that are really needed are read again, and report it.
+        let puts = self
+            .store
+            .puts_at(positions.clone(), oldest.main, REWRITE_BYTES_MAX);
+        let read = positions.into_iter().zip(puts.into_iter().flatten());
+        self.leases
+            .extend(read.map_while(|(at, kv)| Some((at, kv.ok()?.lease))));
+    }
+
+    /// The first and the last put between the value to restore and the current one.
+    fn likely_puts(&self, candidate: &Candidate<'_>) -> [Option<Revision>; 2] {
+        let after = match candidate.source {
+            ValueSource::Earlier(Some(earlier)) => earlier.at.main,
+            ValueSource::Imported(entry) if entry.lease.is_some_and(|lease| lease != 0) => 0,
+            _ => return [None, None],
+        };
+        let current = candidate.current.map(|stored| stored.at);
+
+        self.store.with_state(|state| {
+            let writes = KeyWrites::new(state, &candidate.key);
+            let numbers = writes.count_through(after)..writes.count_through(self.current_revision);
+            let mut puts = numbers
+                .filter_map(|number| writes.get(number))
+                .filter_map(|(at, is_deletion)| (!is_deletion).then_some(at))
+                .filter(|at| Some(*at) != current);
+            [puts.next(), puts.next_back()]
+        })
+    }
+
+    /// Notes the lease of a put that the caller has read.
+    pub(super) fn remember(&mut self, put: LeasedPut) {
+        self.leases.insert(put.at, put.lease);
     }
 
     /// The lease with which the value of `put` returns; `None` if it must not return.
     pub(super) fn lease_to_restore(
         &mut self,
         key: &[u8],
-        mut put: LeasedPut,
-    ) -> Result<Option<RestoredLease>, RewriteError> {
-        loop {
-            let (lease, last_put) = self.choose_lease(key, put)?;
-            let Some(ended) = lease.filter(|lease| lease.needs_grant) else {
-                return Ok(lease);
-            };
-
-            // An earlier rewrite may have granted the lease again. What became of it then counts.
-            match self.find_put(key, ended.id)? {
-                Some(restored) if restored.at > last_put.at => put = restored,
-                _ => return Ok(lease),
-            }
-        }
-    }
-
-    /// Like [`LeaseHistory::lease_to_restore`], without looking beyond the key's next deletion.
-    /// Also returns the last put with an implicit lease before that.
-    fn choose_lease(
-        &mut self,
-        key: &[u8],
         put: LeasedPut,
-    ) -> Result<(Option<RestoredLease>, LeasedPut), RewriteError> {
-        let later_puts = self.puts_until_deletion(key, put.at);
-        let first = self.last_put_with_same_lease(put, &later_puts)?;
-        let last = self.last_put_with_implicit_lease(key, &later_puts)?;
-        let last = last.unwrap_or(first);
+    ) -> Result<Option<RestoredLease>, RewriteError> {
+        let later = self.writes_after(key, put.at);
+        let deletion = later.iter().position(|(_, is_deletion)| *is_deletion);
+        let deletion = deletion.unwrap_or(later.len());
 
-        let first_fate = self.fate(key, first)?;
-        let last_fate = self.fate(key, last)?;
-        if matches!(last_fate, Fate::Revoked) {
-            return Ok((None, last));
+        let keeping = self.count_puts_with_lease(&later[..deletion], put.lease)?;
+        let own = self.fate(key, put.lease, later.get(keeping))?;
+        let refreshed = self.last_fate(key, &later, keeping..deletion)?;
+        let last = refreshed.unwrap_or(own);
+        let recreated = self.last_fate(key, &later, deletion..later.len())?;
+        if matches!(last, Fate::Revoked) || matches!(recreated, Some(Fate::Revoked)) {
+            return Ok(None);
         }
 
         // The value gets its own TTL back if possible. Of the leases with that TTL, the newest one
         // lasts longest, and may have a client that renews it.
-        let newest_first = [self.current(key), last_fate.running(), first_fate.running()];
-        let wanted = first_fate.running().or(last_fate.running());
-        let lease = wanted.and_then(|wanted| {
-            let mut leases = newest_first.into_iter().flatten();
-            leases.find(|lease| lease.ttl_s == wanted.ttl_s)
-        });
-        Ok((lease, last))
+        let Some(wanted) = own.running().or(last.running()) else {
+            return Ok(None);
+        };
+        let newest_first = [self.current(key), last.running(), own.running()];
+        let mut leases = newest_first.into_iter().flatten();
+        Ok(leases.find(|lease| lease.ttl_s == wanted.ttl_s))
     }
 
     /// The implicit lease to which the key is attached now, if any.
     pub(super) fn current(&self, key: &[u8]) -> Option<RestoredLease> {
         let id = self.store.with_state(|state| lease_of_key(state, key));
-        self.existing(id).filter(|_| is_implicit_lease(id, key))
+        is_implicit_lease(id, key).then(|| self.existing(id))?
     }
 
-    /// Finds a recent put of the key with this lease.
+    /// Finds a recent put of the key with this lease, unless it has been compacted.
     pub(super) fn find_put(
         &self,
         key: &[u8],
         lease: i64,
     ) -> Result<Option<LeasedPut>, RewriteError> {
-        let newest_first: Vec<Revision> = self.store.with_state(|state| {
+        let newest_first: Vec<Write> = self.store.with_state(|state| {
             let writes = KeyWrites::new(state, key);
-            let numbers = (0..writes.count_through(self.current_revision)).rev();
+            // Earlier writes stay in the index until they are swept, but their authors are gone.
+            let oldest = writes.count_through(state.compacted()).saturating_sub(1);
+            let numbers = (oldest..writes.count_through(self.current_revision)).rev();
             let writes = numbers.filter_map(|number| writes.get(number));
-            let puts = writes.filter_map(|(at, is_deletion)| (!is_deletion).then_some(at));
+            let puts = writes.filter(|(_, is_deletion)| !is_deletion);
             puts.take(PUTS_READ_MAX).collect()
         });
-        self.first_matching_put(newest_first, |found| found == lease)
+
+        for (at, _) in newest_first {
+            if self.lease_at(at)? == Some(lease) {
+                return Ok(Some(LeasedPut { at, lease }));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether the write that follows `put` has ended its lease.
@@ -153,40 +219,63 @@ impl<'a> LeaseHistory<'a> {
         key: &[u8],
         put: LeasedPut,
     ) -> Result<bool, RewriteError> {
-        let next_write = self.next_write(key, put.at);
-        let Some((at, _)) = next_write.filter(|_| is_implicit_lease(put.lease, key)) else {
+        let Some(&(at, _)) = self.writes_after(key, put.at).first() else {
             return Ok(false);
         };
-        let authorship = self.authorship(at.main)?;
-        Ok(authorship.is_some_and(|authorship| ended_ttl_s(authorship, at).is_some()))
+        let ended_leases = self.cause(at.main)?.map(|cause| &cause.ended_leases);
+        Ok(ended_leases.is_some_and(|ended| ended.ttl_s_of(put.lease, key, at.sub).is_some()))
     }
 
-    /// What became of the lease of `put`, which is the last put with that lease.
-    fn fate(&mut self, key: &[u8], put: LeasedPut) -> Result<Fate, RewriteError> {
-        if let Some(lease) = self.existing(put.lease) {
+    /// What became of the last implicit lease that the key got from one of the writes in `range`.
+    fn last_fate(
+        &mut self,
+        key: &[u8],
+        writes: &[Write],
+        range: Range<usize>,
+    ) -> Result<Option<Fate>, RewriteError> {
+        for index in range.rev().take(PUTS_READ_MAX) {
+            let (at, is_deletion) = writes[index];
+            if !is_deletion
+                && let Some(lease) = self.lease_at(at)?
+                && is_implicit_lease(lease, key)
+            {
+                return self.fate(key, lease, writes.get(index + 1)).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// What became of a lease. `next_write` is the one that took the key from it.
+    fn fate(
+        &mut self,
+        key: &[u8],
+        id: i64,
+        next_write: Option<&Write>,
+    ) -> Result<Fate, RewriteError> {
+        if let Some(lease) = self.existing(id) {
             return Ok(Fate::Running(lease));
         }
-        let Some((at, is_deletion)) = self.next_write(key, put.at) else {
+        let Some(&(at, is_deletion)) = next_write else {
             return Ok(Fate::RanOut);
         };
 
         let now_ms = self.now_ms;
-        let authorship = self.authorship(at.main)?;
-        if let Some(authorship) = authorship
-            && let Some(ttl_s) = ended_ttl_s(authorship, at)
+        let cause = self.cause(at.main)?;
+        if let Some(cause) = cause
+            && let Some(ttl_s) = cause.ended_leases.ttl_s_of(id, key, at.sub)
         {
-            let elapsed_s = now_ms.saturating_sub(authorship.unix_ms) / 1000;
+            let elapsed_s = now_ms.saturating_sub(cause.unix_ms) / 1000;
             if elapsed_s >= ttl_s.unsigned_abs() {
                 return Ok(Fate::RanOut);
             }
             return Ok(Fate::Running(RestoredLease {
-                id: put.lease,
+                id,
                 ttl_s,
-                needs_grant: true,
+                has_ended: true,
             }));
         }
 
-        let is_expiry = authorship.is_some_and(|by| matches!(by.author, Author::Expiry { .. }));
+        let is_expiry = cause.is_some_and(|cause| cause.is_expiry);
         Ok(if is_deletion && !is_expiry {
             Fate::Revoked
         } else {
@@ -199,93 +288,56 @@ impl<'a> LeaseHistory<'a> {
         Some(RestoredLease {
             id,
             ttl_s: term.ttl_s,
-            needs_grant: false,
+            has_ended: false,
         })
     }
 
-    /// The write of the key that follows the one at `at`, and whether it is a deletion.
-    fn next_write(&self, key: &[u8], at: Revision) -> Option<(Revision, bool)> {
-        self.store
-            .with_state(|state| self.writes_after(KeyWrites::new(state, key), at).next())
-    }
-
-    /// The puts of the key that follow the one at `at`, up to its next deletion.
-    fn puts_until_deletion(&self, key: &[u8], at: Revision) -> Vec<Revision> {
+    /// The writes of the key that follow the one at `at`.
+    fn writes_after(&self, key: &[u8], at: Revision) -> Vec<Write> {
         self.store.with_state(|state| {
-            self.writes_after(KeyWrites::new(state, key), at)
-                .map_while(|(at, is_deletion)| (!is_deletion).then_some(at))
-                .collect()
+            let writes = KeyWrites::new(state, key);
+            let numbers =
+                writes.count_through(at.main)..writes.count_through(self.current_revision);
+            numbers.filter_map(|number| writes.get(number)).collect()
         })
     }
 
-    fn writes_after(
-        &self,
-        writes: KeyWrites<'_>,
-        at: Revision,
-    ) -> impl Iterator<Item = (Revision, bool)> {
-        let numbers = writes.count_through(at.main)..writes.count_through(self.current_revision);
-        numbers.filter_map(move |number| writes.get(number))
-    }
-
-    /// Follows `put` through the later ones that have kept its lease, as with `--ignore-lease`.
-    fn last_put_with_same_lease(
-        &self,
-        mut put: LeasedPut,
-        later_puts: &[Revision],
-    ) -> Result<LeasedPut, RewriteError> {
-        for &at in later_puts.iter().take(PUTS_READ_MAX) {
-            if self.lease_at(at)? != Some(put.lease) {
+    /// How many of the first `puts` have kept this lease, as with `--ignore-lease`.
+    fn count_puts_with_lease(&self, puts: &[Write], lease: i64) -> Result<usize, RewriteError> {
+        let mut count = 0;
+        for &(at, _) in puts.iter().take(PUTS_READ_MAX) {
+            if self.lease_at(at)? != Some(lease) {
                 break;
             }
-            put.at = at;
+            count += 1;
         }
-        Ok(put)
-    }
-
-    fn last_put_with_implicit_lease(
-        &self,
-        key: &[u8],
-        puts: &[Revision],
-    ) -> Result<Option<LeasedPut>, RewriteError> {
-        let newest_first = puts.iter().copied().rev().take(PUTS_READ_MAX);
-        self.first_matching_put(newest_first, |lease| is_implicit_lease(lease, key))
-    }
-
-    fn first_matching_put(
-        &self,
-        puts: impl IntoIterator<Item = Revision>,
-        is_wanted_lease: impl Fn(i64) -> bool,
-    ) -> Result<Option<LeasedPut>, RewriteError> {
-        for at in puts {
-            if let Some(lease) = self.lease_at(at)?
-                && is_wanted_lease(lease)
-            {
-                return Ok(Some(LeasedPut { at, lease }));
-            }
-        }
-        Ok(None)
+        Ok(count)
     }
 
     /// `None` if the put has been compacted.
     fn lease_at(&self, at: Revision) -> Result<Option<i64>, RewriteError> {
-        Ok(self.store.put_at(at)?.map(|kv| kv.lease))
-    }
-
-    fn authorship(&mut self, revision: i64) -> Result<Option<&Authorship>, RewriteError> {
-        if !self.authors.contains_key(&revision) {
-            let limit = 1;
-            let authorship = self.store.authors(revision..=revision, limit)?.pop();
-            self.authors.insert(revision, authorship);
+        match self.leases.get(&at) {
+            Some(lease) => Ok(Some(*lease)),
+            None => Ok(self.store.put_at(at)?.map(|kv| kv.lease)),
         }
-        Ok(self.authors[&revision].as_ref())
     }
-}
 
-/// The TTL of the implicit lease that the write at `at` has ended, if any.
-fn ended_ttl_s(authorship: &Authorship, at: Revision) -> Option<i64> {
-    let Author::Client { address, .. } = &authorship.author else {
-        return None;
-    };
-    let (_, ended_leases) = EndedLeases::split_address(address);
-    ended_leases.ttl_s(at.sub)
+    /// `None` if the revision has no author, or has been compacted.
+    fn cause(&mut self, revision: i64) -> Result<Option<&Cause>, RewriteError> {
+        let first = revision - revision % Authorship::GROUP_REVISIONS;
+        if !self.causes.contains_key(&first) {
+            if self.causes.len() == AUTHOR_GROUPS_MAX {
+                self.causes.pop_first();
+            }
+            let group = first..=first + Authorship::GROUP_REVISIONS - 1;
+            let limit = Authorship::GROUP_REVISIONS as usize;
+            let authors = self.store.authors(group, limit)?;
+            self.causes
+                .insert(first, authors.into_iter().map(Cause::from).collect());
+        }
+
+        let causes = &self.causes[&first];
+        let index = causes.binary_search_by_key(&revision, |cause| cause.revision);
+        Ok(index.ok().map(|index| &causes[index]))
+    }
 }

@@ -132,9 +132,9 @@ pub(super) async fn run(
     Err(RewriteError::RetriesExhausted(conflicting_key).into())
 }
 
-/// Grants leases that writes have ended. If the rewrite then fails, the next attempt uses them, or
-/// they run out. The limit on leases without keys does not apply, because they are about to get
-/// their keys.
+/// Grants leases that writes have ended, while a member cannot derive them from the transaction. If
+/// the rewrite then fails, the next attempt uses them, or they run out. The limit on leases without
+/// keys does not apply, because they are about to get their keys.
 async fn grant_again(session: &Session, leases: Vec<RestoredLease>) -> Result<(), ApiError> {
     let grants = futures::stream::iter(leases).map(|lease| async move {
         let grant = LeaseGrant {
@@ -185,6 +185,7 @@ async fn prepare(
     let caller = session.caller().await?;
     let store = session.node().store();
     let now_ms = session.node().unix_ms();
+    let derives_leases = session.node().may_use(Feature::DerivedLeases);
     session
         // Planning may read many keys, so it waits for this client's turn among such reads.
         .run_scan(|| {
@@ -195,6 +196,7 @@ async fn prepare(
                 options,
                 first_attempt_revision,
                 now_ms,
+                derives_leases,
             )?;
             // The state machine checks this too, but a dry run never gets there.
             store.authorize(&caller, AccessRequest::Command(&plan.txn))?;

@@ -7,7 +7,9 @@
 use bytes::Bytes;
 use kv_core::{
     Caller, Command, Error, KeyValue, Put, Revision,
-    internals::{KeyWrites, ValueLocation, is_implicit_lease, lease_of_key},
+    internals::{
+        KeyWrites, ValueLocation, derived_ttl_s, is_implicit_lease, lease_of_key, ttl_request,
+    },
 };
 use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
@@ -27,7 +29,7 @@ use crate::api::errors::ApiError;
 #[derive(Debug)]
 pub(super) struct RewritePlan {
     pub(super) txn: Command,
-    /// The leases to grant again before the transaction, which attaches keys to them.
+    /// The leases to grant again before the transaction, if it cannot derive them.
     pub(super) grants: Vec<RestoredLease>,
     pub(super) report: Report,
     /// Of the keys that the transaction depends on, the one that was written last, with its
@@ -37,6 +39,7 @@ pub(super) struct RewritePlan {
 
 /// Compares the keys, as they are now, with what they should become. `first_attempt_revision` is
 /// set on a retry after a conflict. `now_ms` is the time in milliseconds since 1970.
+/// `derives_leases` says whether the transaction may request TTLs.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
@@ -44,6 +47,7 @@ pub(super) fn plan(
     options: &Options,
     first_attempt_revision: Option<i64>,
     now_ms: u64,
+    derives_leases: bool,
 ) -> Result<RewritePlan, RewriteError> {
     let current_revision = store.revision();
     let finder = CandidateFinder {
@@ -64,6 +68,7 @@ pub(super) fn plan(
         ),
         reporter: ReportBuilder::new(current_revision, options.listed_keys_max),
         lease_history: LeaseHistory::new(store, current_revision, now_ms),
+        derives_leases,
         grants: Vec::new(),
     };
 
@@ -100,12 +105,15 @@ enum TargetState {
     Value {
         value: Bytes,
         lease: i64,
-        /// The lease, if it has to be granted again.
+        /// The lease, if it has ended, and the value needs a new one with its TTL.
         grant: Option<RestoredLease>,
     },
     /// The lease of the target value has ended, but the key has been written with another lease. It
     /// stays as it is, because it belongs to a running application, and expires without that.
     ExpiredButLeased,
+    /// The target value had a TTL that is no longer known. The key stays as it is, because nothing
+    /// shows that it has expired.
+    TtlUnknown,
     /// The key would be deleted, but stays as it is, because it has a lease.
     SkippedLeased,
 }
@@ -119,6 +127,7 @@ struct Planner<'a> {
     builder: TxnBuilder,
     reporter: ReportBuilder,
     lease_history: LeaseHistory<'a>,
+    derives_leases: bool,
     grants: Vec<RestoredLease>,
 }
 
@@ -142,7 +151,8 @@ impl Planner<'_> {
             self.read_values(reads.map(|read| read.current), finder.current_revision)?;
 
         // The iterators yield a value only for the candidates that need one.
-        for candidate in candidates {
+        let mut has_read_ahead = false;
+        for (index, candidate) in candidates.iter().enumerate() {
             let read = values_to_read(candidate);
             let earlier = read
                 .earlier
@@ -152,6 +162,12 @@ impl Planner<'_> {
                 .current
                 .and_then(|_| current_values.next())
                 .transpose()?;
+
+            // Only keys with a TTL need their history.
+            if !has_read_ahead && has_target_with_ttl(candidate, earlier.as_ref()) {
+                self.lease_history.read_ahead(&candidates[index..]);
+                has_read_ahead = true;
+            }
             let target = self.target_state(candidate, earlier, current.as_ref())?;
             self.plan_key(candidate, current, target)?;
         }
@@ -210,13 +226,22 @@ impl Planner<'_> {
         };
 
         let key = &candidate.key;
-        let implicit_put = self.put_with_implicit_lease(candidate, lease)?;
+        let implicit_put = self.put_with_implicit_lease(candidate, lease, current_lease)?;
         let restored = match implicit_put {
             Some(put) => {
                 let restored = self.lease_history.lease_to_restore(key, put)?;
-                restored.map(|lease| (lease.id, lease.needs_grant.then_some(lease)))
+                restored.map(|lease| (lease.id, lease.has_ended.then_some(lease)))
             }
-            None => (!self.has_lease_ended(lease)).then_some((lease, None)),
+            None if !self.has_lease_ended(lease) => Some((lease, None)),
+            // The history lacks the imported put. A missing key may have expired or been revoked,
+            // but this one was overwritten without a TTL.
+            None if matches!(candidate.source, ValueSource::Imported(_))
+                && current.is_some_and(|kv| kv.lease == 0)
+                && is_implicit_lease(lease, key) =>
+            {
+                return Ok(overwritten_target(key, value, lease));
+            }
+            None => None,
         };
 
         let is_refreshed = implicit_put.is_some() && is_implicit_lease(current_lease, key);
@@ -258,9 +283,10 @@ impl Planner<'_> {
     /// The put that gave the key the lease of its target value, if that is an implicit lease and
     /// the history has the put.
     fn put_with_implicit_lease(
-        &self,
+        &mut self,
         candidate: &Candidate<'_>,
         lease: i64,
+        current_lease: i64,
     ) -> Result<Option<LeasedPut>, RewriteError> {
         // A deliberate bug that test builds can enable, to prove that the tests detect it.
         test_only_bug!("replaced-lease-counts-as-expired" => return Ok(None));
@@ -268,6 +294,11 @@ impl Planner<'_> {
         if !is_implicit_lease(lease, &candidate.key) {
             return Ok(None);
         }
+        if let Some(ValueLocation { at, .. }) = candidate.current {
+            let lease = current_lease;
+            self.lease_history.remember(LeasedPut { at, lease });
+        }
+
         match candidate.source {
             ValueSource::Earlier(Some(ValueLocation { at, .. })) => {
                 Ok(Some(LeasedPut { at, lease }))
@@ -288,9 +319,10 @@ impl Planner<'_> {
         target: TargetState,
     ) -> Result<(), RewriteError> {
         let is_at_target = match &target {
-            TargetState::Unchanged | TargetState::SkippedLeased | TargetState::ExpiredButLeased => {
-                true
-            }
+            TargetState::Unchanged
+            | TargetState::SkippedLeased
+            | TargetState::ExpiredButLeased
+            | TargetState::TtlUnknown => true,
             TargetState::Absent | TargetState::Expired => candidate.current.is_none(),
             TargetState::Value { value, lease, .. } => current
                 .as_ref()
@@ -309,7 +341,7 @@ impl Planner<'_> {
 
         if is_at_target {
             match target {
-                TargetState::Expired | TargetState::ExpiredButLeased => {
+                TargetState::Expired | TargetState::ExpiredButLeased | TargetState::TtlUnknown => {
                     self.reporter.add(KeyChange {
                         conflict_revision: None,
                         ..key_change(Action::SkipExpired, None)
@@ -345,11 +377,13 @@ impl Planner<'_> {
             Action::Create
         };
         self.reporter.add(key_change(action, Some(value.clone())));
-        self.grants.extend(grant);
+        let request = grant.and_then(|ended| ttl_request(ended.ttl_s));
+        let request = request.filter(|_| self.derives_leases);
+        self.grants.extend(grant.filter(|_| request.is_none()));
         self.builder.put(Put {
             key,
             value,
-            lease,
+            lease: request.unwrap_or(lease),
             ..Put::default()
         })
     }
@@ -483,6 +517,32 @@ impl Planner<'_> {
             }
             _ => KeyGuard::Revision,
         }
+    }
+}
+
+/// Whether the value to restore has an implicit lease. `earlier` is that value, unless it is
+/// imported.
+fn has_target_with_ttl(candidate: &Candidate<'_>, earlier: Option<&KeyValue>) -> bool {
+    let lease = match candidate.source {
+        ValueSource::Imported(entry) => entry.lease,
+        _ => earlier.map(|kv| kv.lease),
+    };
+    lease.is_some_and(|lease| is_implicit_lease(lease, &candidate.key))
+}
+
+/// The target state of a key whose value had the implicit lease `id` until it was overwritten.
+fn overwritten_target(key: &[u8], value: Bytes, id: i64) -> TargetState {
+    let Some(ttl_s) = derived_ttl_s(id, key) else {
+        return TargetState::TtlUnknown;
+    };
+    TargetState::Value {
+        value,
+        lease: id,
+        grant: Some(RestoredLease {
+            id,
+            ttl_s,
+            has_ended: true,
+        }),
     }
 }
 

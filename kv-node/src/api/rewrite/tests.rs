@@ -65,6 +65,7 @@ fn plan_rewrite(
     options: &super::Options,
     first_attempt_revision: Option<i64>,
 ) -> Result<RewritePlan, RewriteError> {
+    let derives_leases = true;
     plan(
         store,
         &Caller::Anonymous,
@@ -72,6 +73,7 @@ fn plan_rewrite(
         options,
         first_attempt_revision,
         NOW_MS,
+        derives_leases,
     )
 }
 

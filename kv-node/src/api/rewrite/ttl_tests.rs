@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, DeleteRange, LeaseExpire, LeaseGrant, LeaseRevoke, Put, Range, Response,
-    internals::{KeySelector, LogCommand, implicit_lease_id},
+    Caller, Command, Compact, DeleteRange, LeaseExpire, LeaseGrant, LeaseRevoke, Put, Range,
+    Response,
+    internals::{KeySelector, LogCommand, implicit_lease_id, lease_of_key, ttl_request},
 };
 use kv_store::Store;
 
@@ -18,13 +19,23 @@ const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
 const NO_LEASE: i64 = 0;
 
+/// The oldest release among the members, or that of the clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Release {
+    /// Writes end no leases.
+    V0_1_5,
+    /// Leases are granted before their puts.
+    V0_1_6,
+    Current,
+}
+
 /// A store with a clock, and the calls of its clients.
 struct Fixture {
     store: Store,
     now_ms: u64,
     nonce: i32,
-    /// Whether the log has only entries that release 0.1.5 can read.
-    is_held_back: bool,
+    cluster: Release,
+    clients: Release,
 }
 
 impl Fixture {
@@ -33,8 +44,23 @@ impl Fixture {
             store: Store::in_memory(kv_store::Options::default()).unwrap(),
             now_ms: 1_000_000,
             nonce: 0,
-            is_held_back: false,
+            cluster: Release::Current,
+            clients: Release::Current,
         }
+    }
+
+    /// One fixture for each way in which writes create and end implicit leases.
+    fn all() -> [Fixture; 3] {
+        let releases = [
+            (Release::Current, Release::Current),
+            (Release::Current, Release::V0_1_6),
+            (Release::V0_1_6, Release::V0_1_6),
+        ];
+        releases.map(|(cluster, clients)| Fixture {
+            cluster,
+            clients,
+            ..Fixture::new()
+        })
     }
 
     fn wait(&mut self, seconds: i64) {
@@ -47,14 +73,19 @@ impl Fixture {
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)
         );
         let command = command.sent(Caller::Anonymous, self.now_ms, "10.0.0.1".into());
-        let entry = if is_write && !self.is_held_back {
-            LogCommand::EndingLeases {
+        let entry = match self.cluster {
+            Release::Current if is_write => LogCommand::DerivingLeases {
                 command,
                 origin: None,
                 has_quotas: false,
-            }
-        } else {
-            LogCommand::Plain(command)
+                clock_ms: Some(self.now_ms),
+            },
+            Release::V0_1_6 if is_write => LogCommand::EndingLeases {
+                command,
+                origin: None,
+                has_quotas: false,
+            },
+            _ => LogCommand::Plain(command),
         };
 
         let index = self.store.applied().map_or(1, |point| point.index + 1);
@@ -79,11 +110,39 @@ impl Fixture {
 
     /// Returns the lease.
     fn put_with_ttl(&mut self, key: &str, value: &str, ttl_s: i64) -> i64 {
-        self.nonce += 1;
-        let lease = implicit_lease_id(key.as_bytes(), self.nonce);
-        self.grant(lease, ttl_s);
-        self.put(key, value, lease);
-        lease
+        if (self.cluster, self.clients) == (Release::Current, Release::Current) {
+            self.put(key, value, ttl_request(ttl_s).unwrap());
+        } else {
+            self.nonce += 1;
+            let lease = implicit_lease_id(key.as_bytes(), self.nonce);
+            self.grant(lease, ttl_s);
+            self.put(key, value, lease);
+        }
+        self.lease_of(key)
+    }
+
+    fn lease_of(&self, key: &str) -> i64 {
+        self.store
+            .with_state(|state| lease_of_key(state, key.as_bytes()))
+    }
+
+    fn compact(&self) {
+        let revision = self.revision();
+        self.apply(Command::Compact(Compact { revision }));
+    }
+
+    /// Reverts the key `k` to a backup in which it has the value `good` and this lease.
+    fn revert_from_backup(&self, lease: i64) {
+        let import = Rewrite::Import {
+            entries: vec![ImportEntry {
+                key: "k".into(),
+                value: "good".into(),
+                lease: Some(lease),
+            }],
+            prune_scope: None,
+            is_restore: true,
+        };
+        self.execute(self.plan(&import).unwrap());
     }
 
     fn delete_all(&self) {
@@ -107,7 +166,17 @@ impl Fixture {
 
     fn plan(&self, rewrite: &Rewrite) -> Result<RewritePlan, RewriteError> {
         let (caller, options) = (Caller::Anonymous, Options::default());
-        plan(&self.store, &caller, rewrite, &options, None, self.now_ms)
+        let derives_leases = self.cluster == Release::Current;
+        let (store, now_ms) = (&self.store, self.now_ms);
+        plan(
+            store,
+            &caller,
+            rewrite,
+            &options,
+            None,
+            now_ms,
+            derives_leases,
+        )
     }
 
     fn execute(&self, plan: RewritePlan) {
@@ -177,8 +246,8 @@ fn undo_restores_value_and_ttl_after_any_write() {
         |fixture| fixture.delete_all(),
     ];
 
-    for mistake in mistakes {
-        let mut fixture = Fixture::new();
+    let cases = mistakes.map(|mistake| Fixture::all().map(|fixture| (mistake, fixture)));
+    for (mistake, mut fixture) in cases.into_iter().flatten() {
         let lease = fixture.put_with_ttl("k", "good", DAY);
         mistake(&mut fixture);
         assert!(!fixture.leases().contains(&lease));
@@ -232,17 +301,61 @@ fn a_deleted_key_returns_only_within_its_ttl() {
 
 #[test]
 fn a_deletion_of_keys_with_many_different_ttls_is_undone_exactly() {
+    // A revision has room for the TTLs of four pregranted leases.
+    for (mut fixture, leases_left) in Fixture::all().into_iter().zip([0, 5, 5]) {
+        for number in 0..9 {
+            fixture.put_with_ttl(&format!("k{number}"), "v", MINUTE + number);
+        }
+        let before = fixture.keys();
+        fixture.delete_all();
+        assert_eq!(fixture.leases().len(), leases_left);
+
+        fixture.undo(fixture.revision());
+        assert_eq!(fixture.keys(), before);
+    }
+}
+
+#[test]
+fn a_deletion_of_keys_from_old_and_new_clients_is_undone_without_grants() {
     let mut fixture = Fixture::new();
-    for number in 0..9 {
-        fixture.put_with_ttl(&format!("k{number}"), "v", MINUTE + number);
+    for number in 0..10 {
+        for (clients, ttl_s) in [(Release::V0_1_6, DAY), (Release::Current, MINUTE + number)] {
+            fixture.clients = clients;
+            fixture.put_with_ttl(&format!("k{number}{clients:?}"), "v", ttl_s);
+        }
     }
     let before = fixture.keys();
     fixture.delete_all();
-    // The revision has room for four TTLs.
-    assert_eq!(fixture.leases().len(), 5);
+    assert!(fixture.leases().is_empty());
 
-    fixture.undo(fixture.revision());
+    let plan = fixture.plan(&undo_of(fixture.revision())).unwrap();
+    assert!(plan.grants.is_empty());
+    fixture.execute(plan);
     assert_eq!(fixture.keys(), before);
+}
+
+#[test]
+fn a_deletion_is_undone_across_an_upgrade_or_a_rollback() {
+    let (old, new) = (Release::V0_1_6, Release::Current);
+    for (at_put, at_deletion, at_undo) in [
+        (old, old, new),
+        (old, new, new),
+        (old, new, old),
+        (new, new, old),
+        (new, old, old),
+        (new, old, new),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.cluster = at_put;
+        fixture.put_with_ttl("k", "v", DAY);
+        fixture.cluster = at_deletion;
+        fixture.delete_all();
+
+        fixture.cluster = at_undo;
+        fixture.undo(fixture.revision());
+        assert_eq!(fixture.keys(), "k=v/86400");
+        assert_eq!(fixture.leases().len(), 1);
+    }
 }
 
 #[test]
@@ -281,14 +394,14 @@ fn a_key_does_not_return_after_an_expiry_or_a_revocation() {
 fn a_key_does_not_return_again_after_its_restored_lease_was_revoked() {
     for is_refreshed in [false, true] {
         let mut fixture = Fixture::new();
-        let mut lease = fixture.put_with_ttl("k", "v", DAY);
+        fixture.put_with_ttl("k", "v", DAY);
         let before = fixture.revision();
         fixture.delete_all();
         fixture.undo(fixture.revision());
         if is_refreshed {
-            lease = fixture.put_with_ttl("k", "v", DAY);
+            fixture.put_with_ttl("k", "v", DAY);
         }
-        fixture.revoke(lease);
+        fixture.revoke(fixture.lease_of("k"));
 
         fixture.revert(before);
         assert_eq!(fixture.keys(), "", "{is_refreshed}");
@@ -297,9 +410,9 @@ fn a_key_does_not_return_again_after_its_restored_lease_was_revoked() {
 
 #[test]
 fn revert_keeps_a_session_that_is_refreshed_before_and_during_it() {
-    for is_held_back in [false, true] {
+    for cluster in [Release::V0_1_5, Release::V0_1_6, Release::Current] {
         let mut fixture = Fixture::new();
-        fixture.is_held_back = is_held_back;
+        fixture.cluster = cluster;
         fixture.put_with_ttl("k-session", "alive", MINUTE);
         fixture.put("k-setting", "good", NO_LEASE);
         let good = fixture.revision();
@@ -347,19 +460,37 @@ fn revert_leaves_a_key_to_its_next_holder() {
 
 #[test]
 fn a_revert_from_a_backup_restores_a_deleted_key_with_its_ttl() {
-    let mut fixture = Fixture::new();
-    let lease = fixture.put_with_ttl("k", "v", DAY);
-    fixture.delete_all();
+    for mut fixture in Fixture::all() {
+        let lease = fixture.put_with_ttl("k", "good", DAY);
+        fixture.delete_all();
 
-    let import = Rewrite::Import {
-        entries: vec![ImportEntry {
-            key: "k".into(),
-            value: "v".into(),
-            lease: Some(lease),
-        }],
-        prune_scope: None,
-        is_restore: true,
-    };
-    fixture.execute(fixture.plan(&import).unwrap());
-    assert_eq!(fixture.keys(), "k=v/86400");
+        fixture.revert_from_backup(lease);
+        assert_eq!(fixture.keys(), "k=good/86400");
+    }
+}
+
+#[test]
+fn a_revert_from_a_backup_never_deletes_an_overwritten_key_after_a_compaction() {
+    // The TTL of a pregranted lease is compacted with the history.
+    let results = ["k=good/86400", "k=bad/0", "k=bad/0"];
+    for (mut fixture, expected) in Fixture::all().into_iter().zip(results) {
+        let lease = fixture.put_with_ttl("k", "good", DAY);
+        fixture.put("k", "bad", NO_LEASE);
+        fixture.put("other", "", NO_LEASE);
+        fixture.compact();
+
+        fixture.revert_from_backup(lease);
+        assert_eq!(fixture.keys(), expected);
+    }
+}
+
+#[test]
+fn a_revert_from_a_backup_does_not_revive_a_revoked_key_after_a_compaction() {
+    let mut fixture = Fixture::new();
+    let lease = fixture.put_with_ttl("k", "good", DAY);
+    fixture.revoke(lease);
+    fixture.compact();
+
+    fixture.revert_from_backup(lease);
+    assert_eq!(fixture.keys(), "");
 }

@@ -224,6 +224,7 @@ fn check_command_frame(frame: &[u8]) -> bool {
         | LogCommand::CopyLarge { .. }
         | LogCommand::Amend(_)
         | LogCommand::EndingLeases { .. }
+        | LogCommand::DerivingLeases { .. }
         | LogCommand::RevokeLeases { .. } => assert_eq!(reference, None),
     }
 

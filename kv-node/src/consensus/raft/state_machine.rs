@@ -12,7 +12,7 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{
     Outcome, Record, Revision, Source, State,
-    internals::{LogCommand, Role, lease_grants, role},
+    internals::{LogCommand, Role, WriteCounts, lease_grants, role},
 };
 use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
 use kv_wal::Wal;
@@ -263,9 +263,9 @@ impl StateMachine {
         }
     }
 
-    fn leases_ended_by_writes(&self) -> u64 {
+    fn leases_by_writes(&self) -> WriteCounts {
         self.store
-            .with_state(|state| lease_grants(state).ended_by_writes())
+            .with_state(|state| lease_grants(state).by_writes())
     }
 
     fn applied_term(&self) -> u64 {
@@ -346,7 +346,7 @@ impl StateMachine {
             self.set_cluster_config(&self.point.cluster_config)?;
         }
 
-        let ended_before = self.leases_ended_by_writes();
+        let leases_before = self.leases_by_writes();
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
@@ -365,7 +365,7 @@ impl StateMachine {
         self.lease_metrics
             .record_outcomes(commands.clone(), &outcomes);
         self.lease_metrics
-            .record_ended_by_writes(self.leases_ended_by_writes().saturating_sub(ended_before));
+            .record_writes(leases_before, self.leases_by_writes());
         self.operation_metrics.record_outcomes(&outcomes);
 
         // A watch must learn that it has lost a permission before it gets any later event.

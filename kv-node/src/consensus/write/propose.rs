@@ -5,14 +5,21 @@
 //! it. Only such proposals are retried here.
 //!
 //! An amendment changes the replicated cluster configuration. A command's origin says who sent it,
-//! and when. Lease commands are also stamped with the cluster clock, which only the leader can do.
+//! and when. Lease commands and puts with a TTL are also stamped with the cluster clock, which only
+//! the leader can do.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use kv_core::{
     Caller, Command, Outcome,
-    internals::{Amendment, LogCommand, QuotaChange},
+    internals::{Amendment, LogCommand, QuotaChange, requests_ttl},
 };
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
@@ -35,6 +42,7 @@ use crate::{
     data_dir::quota::SpaceMonitor,
     format::{
         self,
+        protocol::Feature,
         types::{Attempt, EntryOutcome, Proposal, ProposeError},
     },
     runtime::wall_clock::{UnixClock, now_ms},
@@ -68,6 +76,9 @@ pub(crate) struct Proposer {
     /// The latency of writes. Snapshot transfers are throttled when it rises.
     write_stats: WriteStats,
     space: SpaceMonitor,
+    /// Whether this node has proposed a put with a TTL. The next write may have to end its lease,
+    /// although the store does not have that yet.
+    has_proposed_ttls: Arc<AtomicBool>,
     cluster_clock: ClusterClock,
     unix_clock: UnixClock,
     request_timeout: Duration,
@@ -99,6 +110,7 @@ impl Proposer {
             forwarded_calls: TaskTracker::new(),
             submitter: Submitter::start(raft),
             space,
+            has_proposed_ttls: Arc::default(),
             cluster_clock: clocks.cluster,
             unix_clock: clocks.unix,
             request_timeout,
@@ -354,7 +366,13 @@ impl Proposer {
 
     /// Marks a proposal with the rules that apply to it, see [`LogCommand`]. A cluster without
     /// quotas and implicit leases thus keeps writing entries that earlier releases can read.
-    fn mark_with_rules(&self, proposal: Proposal, command: Option<&Command>) -> Proposal {
+    /// `clock_ms` is the time of the cluster clock, if the command requests a TTL.
+    fn mark_with_rules(
+        &self,
+        proposal: Proposal,
+        command: Option<&Command>,
+        clock_ms: Option<u64>,
+    ) -> Proposal {
         // `bare` is the command without its caller and origin.
         let (has_quotas, writes_keys) = match command.map(Command::bare) {
             Some(Command::Put(_) | Command::Txn(_)) => (self.space.enforces_prefix_quotas(), true),
@@ -366,9 +384,16 @@ impl Proposer {
         let to_proposal = |encoded: Result<Bytes, format::FormatError>| Proposal {
             encoded: encoded.expect("the proposal is the encoding of the command"),
         };
-        if writes_keys && self.space.ends_implicit_leases() {
-            let marked = to_proposal(format::mark_ending_leases(&proposal.encoded, has_quotas));
-            // This mark takes a byte.
+        let may_affect_leases = writes_keys
+            && self.space.may_use(Feature::EndingLeases)
+            && (self.has_proposed_ttls.load(Ordering::Relaxed) || self.space.has_implicit_leases());
+        if may_affect_leases {
+            let marked = to_proposal(if self.space.may_use(Feature::DerivedLeases) {
+                format::mark_deriving_leases(&proposal.encoded, has_quotas, clock_ms)
+            } else {
+                format::mark_ending_leases(&proposal.encoded, has_quotas)
+            });
+            // These marks take a few bytes.
             if marked.fits_in_log_entry() {
                 return marked;
             }
@@ -381,17 +406,19 @@ impl Proposer {
         }
     }
 
-    /// Hands a proposal to Raft. A lease command first gets the time of the cluster clock, which is
-    /// only valid in the leader's current term. Any failure to stamp it is reported as
-    /// `NotLeader`, because nothing has been appended.
+    /// Hands a proposal to Raft. A lease command or a put with a TTL first gets the time of the
+    /// cluster clock, which is only valid in the leader's current term. Any failure to stamp it is
+    /// reported as `NotLeader`, because nothing has been appended.
     async fn submit(
         &self,
         proposal: Proposal,
         command: Option<&Command>,
     ) -> Result<EntryOutcome, SubmitError> {
-        let needs_cluster_time = command.is_some_and(Command::is_stamped);
-        if !needs_cluster_time {
-            let proposal = self.mark_with_rules(proposal, command);
+        let derives_leases =
+            command.is_some_and(requests_ttl) && self.space.may_use(Feature::DerivedLeases);
+        if !derives_leases && !command.is_some_and(Command::is_stamped) {
+            let clock_ms = None;
+            let proposal = self.mark_with_rules(proposal, command, clock_ms);
             return self.submitter.submit(proposal).await;
         }
 
@@ -403,6 +430,12 @@ impl Proposer {
             .cluster_clock
             .issue_timestamp(term)
             .ok_or(SubmitError::NotLeader)?;
+
+        if derives_leases {
+            self.has_proposed_ttls.store(true, Ordering::Relaxed);
+            let proposal = self.mark_with_rules(proposal, command, Some(stamp));
+            return self.submitter.submit_in_term(proposal, term).await;
+        }
 
         // Decode the proposal, because `command` lacks the corrected timestamp.
         let mut command = proposal.command().map_err(|_| SubmitError::NotLeader)?;
@@ -458,7 +491,8 @@ impl Proposer {
                 LogCommand::Copy { .. }
                 | LogCommand::CopyLarge { .. }
                 | LogCommand::WithQuotas { .. }
-                | LogCommand::EndingLeases { .. } => {
+                | LogCommand::EndingLeases { .. }
+                | LogCommand::DerivingLeases { .. } => {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };

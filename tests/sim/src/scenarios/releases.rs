@@ -13,7 +13,7 @@ use super::{
 };
 use crate::net::Host;
 
-const EARLIER_RELEASE: &str = "--compatible-with=0.1.5";
+const EARLIER_RELEASE: &str = "--compatible-with=0.1.6";
 /// An empty value turns the flag off.
 const THIS_RELEASE: &str = "--compatible-with=";
 
@@ -31,7 +31,7 @@ async fn start_cluster(world: &World, size: usize) -> (TestCluster, Vec<RunningN
     (cluster, nodes)
 }
 
-/// Writes a key with a TTL. From the second time on, 0.1.5 cannot read the entry.
+/// Writes a key with a TTL. 0.1.6 cannot read the entry.
 async fn refresh(cluster: &TestCluster, host: Host) -> u16 {
     let request = Request::put("/v1/kv/heartbeat?ttl=1h");
     let response = cluster.send(host, request, b"alive").await;

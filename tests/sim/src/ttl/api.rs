@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use http_body_util::{BodyExt, Full};
-use kv_core::internals::implicit_lease_id;
+use kv_core::internals::{implicit_lease_id, ttl_request};
 use kv_node::internals::{Transport, was_never_accepted};
 use kv_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
@@ -68,7 +68,7 @@ impl Api {
     }
 
     /// Writes a key with a TTL, and returns the revision. It uses either `?ttl=`, or the two gRPC
-    /// calls of the client library.
+    /// calls of the client library of release 0.1.6.
     pub(super) async fn put_with_ttl(
         &mut self,
         key: &str,
@@ -88,6 +88,27 @@ impl Api {
 
         self.observations.add(Case::TtlWrite, 1);
         Ok(revision)
+    }
+
+    /// Writes keys with their TTLs in one transaction. Fails while a member runs an earlier
+    /// release.
+    pub(super) async fn put_all_with_ttls(&mut self, keys: &[(String, i64)]) -> Result<(), Failed> {
+        let puts = keys.iter().map(|(key, ttl_s)| pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(wire::put(
+                key,
+                "alive",
+                ttl_request(*ttl_s),
+            ))),
+        });
+        let request = pb::TxnRequest {
+            success: puts.collect(),
+            ..pb::TxnRequest::default()
+        };
+
+        let response = self.grpc(request, |transport, request| async {
+            KvClient::new(transport).txn(request).await
+        });
+        response.await.map(drop)
     }
 
     /// Returns the revision.

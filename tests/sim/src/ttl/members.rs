@@ -10,9 +10,9 @@ use crate::{
     host::Machine, injector::FaultInjector, net::Host, plan::ClusterSettings, random::Random,
 };
 
-/// The previous release, which can prune leases and enforce quotas.
-const PREVIOUS_RELEASE: &str = "0.1.5";
-const EARLIER_RELEASES: [&str; 2] = [PREVIOUS_RELEASE, "0.1.4"];
+/// This release can neither prune leases nor enforce quotas, so no member stays on it.
+const OLDEST_RELEASE: &str = "0.1.4";
+const EARLIER_RELEASES: [&str; 3] = ["0.1.6", "0.1.5", OLDEST_RELEASE];
 /// The limit for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ impl MemberRestarts {
 
         let release = *random.pick(&EARLIER_RELEASES);
         let followers = self.roll_back_followers(absent, release).await?;
-        if release == PREVIOUS_RELEASE && random.chance_percent(50) {
+        if release != OLDEST_RELEASE && random.chance_percent(50) {
             return Ok(());
         }
 

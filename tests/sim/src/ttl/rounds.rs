@@ -3,12 +3,12 @@
 //! Each *round* has its own prefix with two keys. One is a heartbeat, which is refreshed
 //! concurrently and must never be deleted. The other suffers an [`Incident`]. Nobody else writes
 //! these keys, so the round knows the right result. It is abandoned at its first failed request,
-//! whose outcome may be unknown.
+//! whose outcome may be unknown. Some rounds end by deleting a batch of keys with alternating TTLs.
 
 use std::time::Duration;
 
 use http::Method;
-use kv_core::internals::implicit_lease_id;
+use kv_core::internals::is_implicit_lease;
 use quorate_checkers::history::Keys;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,8 @@ const REPAIR_DELAY_MAX: Duration = Duration::from_millis(800);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
 const HEARTBEAT_PAUSE_MAX: Duration = Duration::from_millis(400);
 const HEARTBEAT_REFRESHES: usize = 2;
+/// More TTLs than the author of a revision could list.
+const BATCH_KEYS: i64 = 6;
 
 const GOOD_VALUE: &str = "good";
 const BAD_VALUE: &str = "mistake";
@@ -73,6 +75,9 @@ pub(super) async fn run(mut api: Api, application: usize, seed: u64, shutdown: C
         let round = Round {
             key: format!("{prefix}key"),
             heartbeat_key: format!("{prefix}heartbeat"),
+            batch: (0..BATCH_KEYS)
+                .map(|index| (format!("{prefix}batch{index}"), LONG_TTL_S + index % 2))
+                .collect(),
             prefix,
             incident,
             repair,
@@ -100,6 +105,8 @@ struct Round {
     prefix: String,
     key: String,
     heartbeat_key: String,
+    /// Keys with their TTLs.
+    batch: Vec<(String, i64)>,
     incident: Incident,
     repair: Repair,
     started_at: Instant,
@@ -125,6 +132,10 @@ impl Round {
             self.report(api, "a refreshed key was deleted, or has lost its TTL");
         }
 
+        if self.incident == Incident::Delete && api.observations.is_upgraded_since(self.started_at)
+        {
+            api.put_all_with_ttls(&self.batch).await?;
+        }
         self.check_no_lease_is_left(api).await
     }
 
@@ -245,7 +256,9 @@ impl Round {
         api.delete(&Keys::Prefix(self.prefix.clone())).await?;
 
         let mut leases = api.leases().await?;
-        leases.retain(|&id| is_lease_of(&self.key, id) || is_lease_of(&self.heartbeat_key, id));
+        let batch_keys = self.batch.iter().map(|(key, _)| key);
+        let keys: Vec<&String> = batch_keys.chain([&self.key, &self.heartbeat_key]).collect();
+        leases.retain(|&id| keys.iter().any(|key| is_implicit_lease(id, key.as_bytes())));
         Ok(leases)
     }
 
@@ -254,12 +267,6 @@ impl Round {
         let violation = format!("{problem}: {prefix}, after {incident:?} and {repair:?}");
         api.observations.add_violation(violation);
     }
-}
-
-/// Whether a lease was granted for a put of this key with a TTL.
-fn is_lease_of(key: &str, id: i64) -> bool {
-    let nonce = (id >> 32) as i32;
-    nonce > 0 && id == implicit_lease_id(key.as_bytes(), nonce)
 }
 
 async fn revoke_all(api: &mut Api, leases: Vec<i64>) -> Result<(), Failed> {
