@@ -124,6 +124,11 @@ impl EndedLeases {
         }
     }
 
+    /// Whether the revision has ended no implicit lease by a write.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty() && !self.has_derived
+    }
+
     /// The TTL of the run that contains this sub-revision, if its leases were ended.
     pub fn ttl_s(&self, sub_revision: i64) -> Option<i64> {
         let mut runs = self.runs.iter();
@@ -136,7 +141,7 @@ impl EndedLeases {
         let Author::Client { address, .. } = author else {
             return;
         };
-        if self.runs.is_empty() && !self.has_derived {
+        if self.is_empty() {
             return;
         }
 

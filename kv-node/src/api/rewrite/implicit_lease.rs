@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use kv_core::{
     Author, Authorship, Revision,
-    internals::{EndedLeases, KeyWrites, is_implicit_lease, lease_of_key},
+    internals::{EndedLeases, KeyWrites, derived_ttl_s, is_implicit_lease, lease_of_key},
 };
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::Store;
@@ -94,6 +94,8 @@ pub(super) struct LeaseHistory<'a> {
     current_revision: i64,
     /// The time in milliseconds since 1970.
     now_ms: u64,
+    /// The keys of the rewrite, until their puts have been read ahead.
+    unread_keys: &'a [Candidate<'a>],
     /// The leases of the puts that have been read.
     leases: BTreeMap<Revision, i64>,
     /// By the first revision of a group of authors, which the store can only decode as a whole.
@@ -101,19 +103,26 @@ pub(super) struct LeaseHistory<'a> {
 }
 
 impl<'a> LeaseHistory<'a> {
-    pub(super) fn new(store: &'a Store, current_revision: i64, now_ms: u64) -> LeaseHistory<'a> {
+    pub(super) fn new(
+        store: &'a Store,
+        current_revision: i64,
+        now_ms: u64,
+        keys: &'a [Candidate<'a>],
+    ) -> LeaseHistory<'a> {
         LeaseHistory {
             store,
             current_revision,
             now_ms,
+            unread_keys: keys,
             leases: BTreeMap::new(),
             causes: BTreeMap::new(),
         }
     }
 
-    /// Reads the puts that these keys most likely need, in the order in which they are stored. One
+    /// Reads the puts that the keys most likely need, in the order in which they are stored. One
     /// by one, each would cost the decompression of its neighbours.
-    pub(super) fn read_ahead(&mut self, candidates: &[Candidate<'_>]) {
+    fn read_ahead(&mut self) {
+        let candidates = std::mem::take(&mut self.unread_keys);
         let likely_puts = candidates.iter().map(|key| self.likely_puts(key));
         let positions: Vec<Revision> = likely_puts.flatten().flatten().collect();
         let Some(oldest) = positions.iter().min() else {
@@ -161,6 +170,14 @@ impl<'a> LeaseHistory<'a> {
         put: LeasedPut,
     ) -> Result<Option<RestoredLease>, RewriteError> {
         let later = self.writes_after(key, put.at);
+        let is_deleted = later.last().is_some_and(|(_, is_deletion)| *is_deletion);
+        let current = if is_deleted { None } else { self.current(key) };
+        if let Some(own) = self.certainly_running(key, put.lease, &later)? {
+            return Ok(current
+                .filter(|lease| lease.ttl_s == own.ttl_s)
+                .or(Some(own)));
+        }
+
         let deletion = later.iter().position(|(_, is_deletion)| *is_deletion);
         let deletion = deletion.unwrap_or(later.len());
 
@@ -178,9 +195,31 @@ impl<'a> LeaseHistory<'a> {
         let Some(wanted) = own.running().or(last.running()) else {
             return Ok(None);
         };
-        let newest_first = [self.current(key), last.running(), own.running()];
+        let newest_first = [current, last.running(), own.running()];
         let mut leases = newest_first.into_iter().flatten();
         Ok(leases.find(|lease| lease.ttl_s == wanted.ttl_s))
+    }
+
+    /// A derived lease, if the authors of the `later` writes of its key show that it is running and
+    /// that nothing was revoked. In this common case, no put has to be read.
+    fn certainly_running(
+        &mut self,
+        key: &[u8],
+        id: i64,
+        later: &[Write],
+    ) -> Result<Option<RestoredLease>, RewriteError> {
+        if derived_ttl_s(id, key).is_none() {
+            return Ok(None);
+        }
+
+        for (at, _) in later.iter().filter(|(_, is_deletion)| *is_deletion) {
+            let cause = self.cause(at.main)?;
+            if cause.is_none_or(|cause| cause.ended_leases.is_empty()) {
+                return Ok(None);
+            }
+        }
+        // If the next write has kept the lease, it has lasted even longer.
+        Ok(self.fate(key, id, later.first())?.running())
     }
 
     /// The implicit lease to which the key is attached now, if any.
@@ -191,7 +230,7 @@ impl<'a> LeaseHistory<'a> {
 
     /// Finds a recent put of the key with this lease, unless it has been compacted.
     pub(super) fn find_put(
-        &self,
+        &mut self,
         key: &[u8],
         lease: i64,
     ) -> Result<Option<LeasedPut>, RewriteError> {
@@ -303,7 +342,7 @@ impl<'a> LeaseHistory<'a> {
     }
 
     /// How many of the first `puts` have kept this lease, as with `--ignore-lease`.
-    fn count_puts_with_lease(&self, puts: &[Write], lease: i64) -> Result<usize, RewriteError> {
+    fn count_puts_with_lease(&mut self, puts: &[Write], lease: i64) -> Result<usize, RewriteError> {
         let mut count = 0;
         for &(at, _) in puts.iter().take(PUTS_READ_MAX) {
             if self.lease_at(at)? != Some(lease) {
@@ -315,7 +354,10 @@ impl<'a> LeaseHistory<'a> {
     }
 
     /// `None` if the put has been compacted.
-    fn lease_at(&self, at: Revision) -> Result<Option<i64>, RewriteError> {
+    fn lease_at(&mut self, at: Revision) -> Result<Option<i64>, RewriteError> {
+        if !self.leases.contains_key(&at) {
+            self.read_ahead();
+        }
         match self.leases.get(&at) {
             Some(lease) => Ok(Some(*lease)),
             None => Ok(self.store.put_at(at)?.map(|kv| kv.lease)),

@@ -21,7 +21,7 @@ use super::{
     mark,
     report::{Action, KeyChange, ReportBuilder},
     request::{ConflictPolicy, Options, Rewrite},
-    select::{Candidate, CandidateFinder, ValueSource},
+    select::{Candidate, CandidateFinder, Selection, ValueSource},
 };
 use crate::api::errors::ApiError;
 
@@ -56,23 +56,32 @@ pub(super) fn plan(
         current_revision,
         part: options.part.as_ref(),
     };
-    let planner = Planner {
-        store,
-        rewrite,
-        options,
-        first_attempt_revision: first_attempt_revision.unwrap_or(current_revision),
-        builder: TxnBuilder::new(
-            // A rewrite in parts is not atomic, so it does not guard against new keys.
-            guarded_range(rewrite).filter(|_| options.part.is_none()),
-            current_revision,
-        ),
-        reporter: ReportBuilder::new(current_revision, options.listed_keys_max),
-        lease_history: LeaseHistory::new(store, current_revision, now_ms),
-        derives_leases,
-        grants: Vec::new(),
+    let plan_selection = |selection: Selection<'_>| {
+        let planner = Planner {
+            store,
+            rewrite,
+            options,
+            first_attempt_revision: first_attempt_revision.unwrap_or(current_revision),
+            builder: TxnBuilder::new(
+                // A rewrite in parts is not atomic, so it does not guard against new keys.
+                guarded_range(rewrite).filter(|_| options.part.is_none()),
+                current_revision,
+            ),
+            reporter: ReportBuilder::new(current_revision, options.listed_keys_max),
+            lease_history: LeaseHistory::new(
+                store,
+                current_revision,
+                now_ms,
+                &selection.candidates,
+            ),
+            derives_leases,
+            grants: Vec::new(),
+        };
+        planner.run(&finder, &selection)
     };
 
-    planner.run(&finder).map_err(|error| match error {
+    let plan = finder.select(rewrite).and_then(plan_selection);
+    plan.map_err(|error| match error {
         RewriteError::Api(ApiError::Refused(Error::Compacted)) => RewriteError::Compacted {
             oldest: store.compacted(),
         },
@@ -132,8 +141,11 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn run(mut self, finder: &CandidateFinder<'_>) -> Result<RewritePlan, RewriteError> {
-        let selection = finder.select(self.rewrite)?;
+    fn run(
+        mut self,
+        finder: &CandidateFinder<'_>,
+        selection: &Selection<'_>,
+    ) -> Result<RewritePlan, RewriteError> {
         if self
             .options
             .preview_revision
@@ -151,8 +163,7 @@ impl Planner<'_> {
             self.read_values(reads.map(|read| read.current), finder.current_revision)?;
 
         // The iterators yield a value only for the candidates that need one.
-        let mut has_read_ahead = false;
-        for (index, candidate) in candidates.iter().enumerate() {
+        for candidate in candidates {
             let read = values_to_read(candidate);
             let earlier = read
                 .earlier
@@ -162,19 +173,13 @@ impl Planner<'_> {
                 .current
                 .and_then(|_| current_values.next())
                 .transpose()?;
-
-            // Only keys with a TTL need their history.
-            if !has_read_ahead && has_target_with_ttl(candidate, earlier.as_ref()) {
-                self.lease_history.read_ahead(&candidates[index..]);
-                has_read_ahead = true;
-            }
             let target = self.target_state(candidate, earlier, current.as_ref())?;
             self.plan_key(candidate, current, target)?;
         }
 
         let mut report = self.reporter.finish(self.store)?;
         report.found_no_keys = candidates.is_empty() && self.options.part.is_none();
-        report.next = selection.next_part_start.map(Data);
+        report.next = selection.next_part_start.clone().map(Data);
         if let Rewrite::Undo { revision, .. } = self.rewrite {
             report.leaves_other_parts =
                 mark::read(self.store, *revision)?.is_some_and(|mark| mark.part_of.is_some());
@@ -518,16 +523,6 @@ impl Planner<'_> {
             _ => KeyGuard::Revision,
         }
     }
-}
-
-/// Whether the value to restore has an implicit lease. `earlier` is that value, unless it is
-/// imported.
-fn has_target_with_ttl(candidate: &Candidate<'_>, earlier: Option<&KeyValue>) -> bool {
-    let lease = match candidate.source {
-        ValueSource::Imported(entry) => entry.lease,
-        _ => earlier.map(|kv| kv.lease),
-    };
-    lease.is_some_and(|lease| is_implicit_lease(lease, &candidate.key))
 }
 
 /// The target state of a key whose value had the implicit lease `id` until it was overwritten.

@@ -446,6 +446,19 @@ fn revert_restores_a_session_that_was_refreshed_until_its_deletion() {
 }
 
 #[test]
+fn a_value_does_not_return_if_its_lease_was_kept_by_a_put_and_then_revoked() {
+    for mut fixture in Fixture::all() {
+        let lease = fixture.put_with_ttl("k", "first", DAY);
+        let before = fixture.revision();
+        fixture.put("k", "second", lease);
+        fixture.revoke(lease);
+
+        fixture.revert(before);
+        assert_eq!(fixture.keys(), "");
+    }
+}
+
+#[test]
 fn revert_leaves_a_key_to_its_next_holder() {
     let mut fixture = Fixture::new();
     let lease = fixture.put_with_ttl("k", "first holder", MINUTE);
