@@ -23,6 +23,7 @@ fn frame_version_max(protocol: u32) -> u8 {
         2 => 2,
         3 => 4,
         4 => 6,
+        5 => 7,
         _ => panic!("add the frame versions of protocol {protocol}"),
     }
 }
