@@ -122,16 +122,14 @@ impl Outage {
             .any(|fault_of| self.faults.contains(&fault_of(node)))
     }
 
-    /// Whether only disks stall, and the leader has no reason to hand over. No member then has to
-    /// store a vote, so all keep their contact with the leader.
-    pub(crate) fn only_stalls_disks_under_one_leader(&self) -> bool {
-        let only_stalls_disks = self.faults.iter().all(|fault| {
+    /// Whether all members run and reach each other.
+    pub(crate) fn only_stalls_disks(&self) -> bool {
+        self.faults.iter().all(|fault| {
             matches!(
                 fault,
                 OutageFault::LogStalls(_) | OutageFault::StoreStalls(_) | OutageFault::Lookups(_)
             )
-        });
-        only_stalls_disks && (self.affects_all_members() || self.healthy.contains(&0))
+        })
     }
 
     pub(crate) fn has_low_bandwidth_link(&self) -> bool {

@@ -31,7 +31,10 @@ use crate::{
             deadlines::MessageSize,
             network::{Network, Transport, was_never_accepted},
         },
-        raft::{leader::Leader, term_ack::TermAck},
+        raft::{
+            leader::{Leader, Leadership},
+            term_ack::TermAck,
+        },
         read_index::ReadBarrierError,
     },
     format::types::Member,
@@ -70,6 +73,8 @@ struct LeaseRequest {
 pub(crate) struct LeaseRouter {
     cluster_id: u64,
     keeper: LeaseKeeper,
+    /// Finds a new leader even if this node's disk is stalled.
+    leadership: Leadership,
     network: Network,
     timeout: Duration,
     /// The leader that answered last, and the connection to it.
@@ -86,6 +91,7 @@ impl LeaseRouter {
     ) -> LeaseRouter {
         LeaseRouter {
             cluster_id,
+            leadership: keeper.leadership.ahead_of_disk(),
             keeper,
             network,
             timeout,
@@ -167,12 +173,7 @@ impl LeaseRouter {
         // An attempt returns `None` to be repeated.
         let attempt = |leader| async move {
             let response = match leader {
-                Leader::Local => {
-                    let term_ack = None;
-                    self.keeper
-                        .handle_request(operation, ids, term_ack, deadline)
-                        .await
-                }
+                Leader::Local => self.ask_own_keeper(operation, ids, deadline).await,
                 Leader::Remote(id, member) => {
                     self.forward(id, &member, operation, ids, deadline).await
                 }
@@ -188,7 +189,7 @@ impl LeaseRouter {
             }
         };
 
-        let mut leadership = self.keeper.leadership.clone();
+        let mut leadership = self.leadership.clone();
         let retry_deadline = leadership.retry_deadline().min(deadline);
         let response = leadership
             .retry_on_leader(retry_deadline, RETRY_INTERVAL, attempt)
@@ -208,6 +209,33 @@ impl LeaseRouter {
 
         assert_eq!(response.values.len(), ids.len(), "each lease has one value");
         Ok(response)
+    }
+
+    /// Gives up once another node leads, because Raft answers nothing while it waits for a stalled
+    /// disk to store the vote for that node.
+    async fn ask_own_keeper(
+        &self,
+        operation: LeaseOperation,
+        ids: &[i64],
+        deadline: Instant,
+    ) -> Result<LeaseResponse, ReadBarrierError> {
+        let replaced = async {
+            let mut leadership = self.leadership.clone();
+            while !matches!(leadership.current(), Leader::Remote(..)) {
+                let next_tick = Instant::now() + leadership.tick_interval();
+                leadership.wait_for_change(next_tick).await;
+            }
+        };
+
+        let term_ack = None;
+        tokio::select! {
+            biased;
+            response = self.keeper.handle_request(operation, ids, term_ack, deadline) => response,
+            () = replaced => Err(match operation {
+                LeaseOperation::RenewInLog => ReadBarrierError::TimedOut,
+                LeaseOperation::Renew | LeaseOperation::TimeLeft => ReadBarrierError::NoLeader,
+            }),
+        }
     }
 
     /// Fails with [`ReadBarrierError::TimedOut`] if the leader may have received the request, but
@@ -234,7 +262,7 @@ impl LeaseRouter {
         let response = tokio::select! {
             biased;
             response = call => response,
-            () = self.keeper.leadership.wait_until_replaced(leader, grace_period) => Err(Status::aborted("the leader was replaced")),
+            () = self.leadership.wait_until_replaced(leader, grace_period) => Err(Status::aborted("the leader was replaced")),
             () = tokio::time::sleep_until(deadline) => Err(Status::deadline_exceeded("no answer")),
         };
 
@@ -302,7 +330,7 @@ impl LeaseRouter {
         };
 
         // Track the call, so that this node notices if the leader stops responding.
-        let tracked_call = self.keeper.leadership.serving().start_call();
+        let tracked_call = self.leadership.serving().start_call();
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;

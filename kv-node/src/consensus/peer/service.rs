@@ -321,8 +321,9 @@ impl LeaderStream {
             }
 
             let term = request.vote.leader_id.term;
+            let committed = request.leader_commit.map_or(0, |id| id.index);
             self.leader_contact
-                .record_contact(term, request.leader_commit.map_or(0, |id| id.index));
+                .record_contact(request.vote.leader_id, committed);
             let is_new_term = self.term != Some(term);
             self.term = Some(term);
             if is_new_term {

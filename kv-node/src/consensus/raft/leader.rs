@@ -59,6 +59,8 @@ pub(crate) struct LeaderContact(Arc<Mutex<ContactState>>);
 struct ContactState {
     last_contact: Instant,
     activity: LeaderActivity,
+    /// The leader of the latest term that has shown a sign of life.
+    latest_leader: Option<LeaderIdOf<TypeConfig>>,
     /// The latest term whose leader transferred its leadership.
     transferred_term: u64,
     /// The highest index that a leader has reported as committed.
@@ -112,6 +114,7 @@ impl LeaderContact {
         let state = ContactState {
             last_contact: Instant::now(),
             activity: LeaderActivity::default(),
+            latest_leader: None,
             transferred_term: 0,
             committed: 0,
             committed_at: Instant::now(),
@@ -121,9 +124,9 @@ impl LeaderContact {
         LeaderContact(Arc::new(Mutex::new(state)))
     }
 
-    /// Records a sign of life from the leader of a term, and the index that it reports as
-    /// committed.
-    pub(crate) fn record_contact(&self, term: u64, committed: u64) {
+    /// Records a sign of life from a leader, and the index that it reports as committed.
+    pub(crate) fn record_contact(&self, leader: LeaderIdOf<TypeConfig>, committed: u64) {
+        let term = leader.term;
         let mut state = self.0.lock();
         if committed > state.committed {
             state.committed = committed;
@@ -132,6 +135,7 @@ impl LeaderContact {
 
         if term >= state.activity.term {
             state.last_contact = Instant::now();
+            state.latest_leader = Some(leader);
             if state
                 .active_distrust()
                 .is_some_and(|distrust| distrust.leader.term == term)
@@ -281,6 +285,8 @@ pub(crate) struct Leadership {
     /// The faults that separate this node from its cluster, and so keep it from serving clients.
     serving: Arc<ServingState>,
     timer: CoalescingTimer,
+    /// See [`Leadership::ahead_of_disk`].
+    is_ahead_of_disk: bool,
 }
 
 struct RemoteLeader {
@@ -306,6 +312,17 @@ impl Leadership {
             remote_leader: Arc::default(),
             serving: Arc::default(),
             timer: CoalescingTimer::new(),
+            is_ahead_of_disk: false,
+        }
+    }
+
+    /// A clone whose [`Leadership::current`] names a new leader as soon as it is heard. Raft names
+    /// one only after it has stored its vote, which a stalled disk prevents. For requests that
+    /// the leader confirms by itself, and that this node need not apply.
+    pub(crate) fn ahead_of_disk(&self) -> Leadership {
+        Leadership {
+            is_ahead_of_disk: true,
+            ..self.clone()
         }
     }
 
@@ -360,6 +377,12 @@ impl Leadership {
     /// The current leader.
     pub(crate) fn current(&self) -> Leader {
         let metrics = self.metrics.borrow_watched();
+        if self.is_ahead_of_disk
+            && let Some(leader) = self.leader_without_stored_vote(&metrics)
+        {
+            return leader;
+        }
+
         match metrics.current_leader {
             None => Leader::Unknown,
             Some(id) if id == self.node_id => {
@@ -375,6 +398,22 @@ impl Leadership {
                 None => Leader::Unknown,
             },
         }
+    }
+
+    /// The leader that this node has heard last, if Raft has not accepted it yet.
+    fn leader_without_stored_vote(
+        &self,
+        metrics: &RaftServerMetrics<TypeConfig>,
+    ) -> Option<Leader> {
+        let heard = self.contact.0.lock().latest_leader?;
+        // Within a term, the vote for a leader supersedes that for a candidate.
+        let stored = (metrics.vote.leader_id.term, metrics.vote.committed);
+        if (heard.term, true) <= stored {
+            return None;
+        }
+
+        let member = self.cached_member(heard.voted_for, &metrics.membership_config)?;
+        Some(Leader::Remote(heard.voted_for, member))
     }
 
     /// A member's record. Each forwarded write asks for it, so it is not copied every time.

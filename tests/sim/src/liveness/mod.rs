@@ -136,7 +136,7 @@ impl Outage {
         election_timeout: Duration,
     ) -> Result<(), String> {
         let window = started_at..started_at + FAULT_DURATION;
-        if self.only_stalls_disks_under_one_leader() {
+        if self.only_stalls_disks() {
             let can_commit = !self.affects_all_members();
             observations.check_renews(&window, can_commit)?;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use kv_core::{Command, LeaseRevoke};
 use kv_proto::etcdserverpb::{LeaseKeepAliveRequest, lease_client::LeaseClient};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     POLL_INTERVAL, World,
@@ -235,7 +235,7 @@ fn only_short_leases_are_renewed_while_all_disks_stall() {
 }
 
 #[test]
-fn leases_are_renewed_until_a_leader_with_a_stalled_disk_is_replaced() {
+fn leases_are_renewed_before_and_after_a_leader_with_a_stalled_disk_is_replaced() {
     simulate(async |world| {
         let fixture = Fixture::start_with_both_leases(world).await;
         fixture.cluster.machine(LEADER).freeze_disk();
@@ -245,13 +245,13 @@ fn leases_are_renewed_until_a_leader_with_a_stalled_disk_is_replaced() {
             let renewed = fixture.renew_on_one_stream(host, &ids).await;
             assert_eq!(renewed, [(LEASE_ID, TTL_S), (SHORT_LEASE_ID, SHORT_TTL_S)]);
         };
-        renew_both(LEADER).await;
-        while !fixture.nodes[1..].iter().any(|server| server.is_leader()) {
-            renew_both(FOLLOWER).await;
-            sleep(POLL_INTERVAL * 10).await;
+        // The leader transfers the leadership after 3 s, and cannot store its vote for the next.
+        let end = Instant::now() + Duration::from_secs(8);
+        while Instant::now() < end {
+            tokio::join!(renew_both(LEADER), renew_both(FOLLOWER));
+            sleep(POLL_INTERVAL * 5).await;
         }
-        renew_both(FOLLOWER).await;
-        renew_both(LEADER).await;
+        assert!(fixture.nodes[1..].iter().any(|server| server.is_leader()));
     });
 }
 
