@@ -138,14 +138,11 @@ impl CopyFlags {
             .transpose()
             .map_err(invalid_flag("--archive"))?;
 
-        let upstream = self.standby_upstream()?;
-        let follows_archive = matches!(upstream, Some(Upstream::Archive(_)));
         Ok(ArchiveAndStandbyOptions {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
             recipients,
-            upstream,
-            follows_encrypted_archive: follows_archive && self.standby_identity.is_some(),
+            upstream: self.standby_upstream()?,
             stops_archiving,
             stops_encrypting,
             ..ArchiveAndStandbyOptions::default()

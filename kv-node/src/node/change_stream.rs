@@ -48,8 +48,6 @@ pub struct ArchiveAndStandbyOptions {
     pub stops_encrypting: bool,
     /// What the cluster follows as a standby.
     pub upstream: Option<Upstream>,
-    /// Whether that is an archive for which the node has `--standby-identity`.
-    pub follows_encrypted_archive: bool,
     /// The approximate maximum size of the log entries into which a standby splits copied data.
     pub entry_bytes_max: usize,
 }
@@ -62,7 +60,6 @@ impl Default for ArchiveAndStandbyOptions {
             retention: Duration::ZERO,
             recipients: Recipients::default(),
             stops_encrypting: false,
-            follows_encrypted_archive: false,
             upstream: None,
             entry_bytes_max: StandbyChange::BYTES_MAX as usize / 2,
         }

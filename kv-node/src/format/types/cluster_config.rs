@@ -97,12 +97,6 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl ClusterConfig {
-    /// Requires encryption because the source of this standby has it, unless an operator has
-    /// disabled it here.
-    pub(crate) fn inherit_encryption(&mut self) {
-        self.is_encrypted |= !self.has_stopped_encrypting;
-    }
-
     pub(crate) fn encode(&self) -> Bytes {
         serde_json::to_vec(self)
             .expect("it has only texts and numbers")

@@ -32,9 +32,6 @@ fn apply_flags(options: &ArchiveAndStandbyOptions, cluster_config: &mut ClusterC
         cluster_config.has_archived &= cluster_config.archive == url;
         cluster_config.archive = url;
     }
-    if options.follows_encrypted_archive {
-        cluster_config.inherit_encryption();
-    }
     if !options.recipients.is_empty() {
         cluster_config.is_encrypted = true;
         cluster_config.encrypt_to = options.recipients.texts().to_vec();

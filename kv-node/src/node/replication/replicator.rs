@@ -156,6 +156,7 @@ impl<'a> Replicator<'a> {
                     self.record_dispute(evidence, remote_lineage).await?;
                     self.check_continuity(&changes, expected, remote_lineage, evidence)?;
                     self.adopt_lineage(role, remote_lineage).await?;
+                    self.adopt_encryption(cursor.is_encrypted).await?;
                     self.apply_changes(*changes, cursor.source.as_ref()).await?;
                     self.source_lineage = cursor.lineage.clone();
                     status.role = cursor.role;
@@ -406,6 +407,20 @@ impl<'a> Replicator<'a> {
         Ok(())
     }
 
+    /// Requires encryption before it copies the data of a source that does, unless an operator has
+    /// disabled it here.
+    async fn adopt_encryption(&self, is_source_encrypted: bool) -> Result<(), ReplicationError> {
+        let StandbyLeader { node, term, .. } = self.leader;
+        let current_config = node.cluster_config();
+        let is_decided = current_config.is_encrypted || current_config.has_stopped_encrypting;
+        if is_source_encrypted && !is_decided && node.can_amend_config() {
+            let amendment = current_config.prepare_amendment(|config| config.is_encrypted = true);
+            node.propose_and_wait_in_term(term, &LogCommand::Amend(amendment))
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn apply_changes(
         &self,
         changes: Changes,
@@ -443,7 +458,7 @@ impl<'a> Replicator<'a> {
         let lacks_stored_position =
             || self.leader.node.cluster_config().copied_position.is_none() && !self.is_empty();
         if has_data || lacks_stored_position() {
-            self.leader.record_source(source).await?;
+            self.leader.store_source_position(source).await?;
         }
         // The stream has every revision, so none of them counts as compacted.
         let compacted_revision = 0;
@@ -513,6 +528,7 @@ impl<'a> Replicator<'a> {
             database,
             source,
             lineage,
+            is_encrypted,
         } = self.pending_backup.as_ref().expect("it has been fetched");
         self.leader.check_source_log(source.as_ref()).await?;
         let summary = block_in_place(|| database.check())?;
@@ -552,7 +568,8 @@ impl<'a> Replicator<'a> {
         }
 
         self.adopt_lineage(node.role(), lineage.as_ref()).await?;
-        self.leader.record_source(source.as_ref()).await?;
+        self.adopt_encryption(*is_encrypted).await?;
+        self.leader.store_source_position(source.as_ref()).await?;
         seed::copy_backup(
             self.leader,
             expected.cluster_id,

@@ -24,10 +24,7 @@ use kv_core::{
 use serde::{Deserialize, Serialize};
 
 use super::{copy::StandbyLeader, error::ReplicationError};
-use crate::{
-    format::types::{ClusterConfig, CopiedPosition},
-    node::Node,
-};
+use crate::{format::types::CopiedPosition, node::Node};
 
 /// The JSON in [`kv_proto::copies::HISTORY_HEADER`]. Earlier releases read it as a plain lineage.
 #[derive(Clone, Serialize, Deserialize)]
@@ -39,7 +36,7 @@ pub(crate) struct SourceHistory {
     log: Option<SourceLog>,
     /// Whether the source encrypts its archive and backups. Releases before 0.2.0 do not say.
     #[serde(default)]
-    is_encrypted: bool,
+    pub(super) is_encrypted: bool,
 }
 
 /// The applied part of a primary's log. A term's ID is a random number that its leader chose.
@@ -179,31 +176,23 @@ impl StandbyLeader<'_> {
         }
     }
 
-    /// Stores the position of a source that has passed [`StandbyLeader::check_source_log`], and
-    /// whether its data must be encrypted. Call it before the copy, so that no crash leaves data
-    /// beyond the stored position.
-    pub(super) async fn record_source(
+    /// Stores the position of a source that has passed [`StandbyLeader::check_source_log`]. Call it
+    /// before the copy, so that no crash leaves data beyond the stored position.
+    pub(super) async fn store_source_position(
         self,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
-        let Some(source) = source else {
-            return Ok(());
-        };
-        let record = |cluster_config: &mut ClusterConfig| {
-            cluster_config.copied_position = source.position().or(cluster_config.copied_position);
-            if source.is_encrypted {
-                cluster_config.inherit_encryption();
-            }
-        };
-
+        let position = source.and_then(SourceHistory::position);
         let current_config = self.node.cluster_config();
-        let mut desired = ClusterConfig::clone(&current_config);
-        record(&mut desired);
-        if desired == *current_config || !self.node.can_amend_config() {
+        if position.is_none()
+            || position == current_config.copied_position
+            || !self.node.can_amend_config()
+        {
             return Ok(());
         }
 
-        let amendment = current_config.prepare_amendment(record);
+        let amendment = current_config
+            .prepare_amendment(|cluster_config| cluster_config.copied_position = position);
         Ok(self
             .node
             .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))

@@ -95,6 +95,8 @@ pub(super) struct StreamCursor {
     pub replaced_by: Option<u32>,
     /// The source's lineage at this position.
     pub lineage: Option<Lineage>,
+    /// Whether the source encrypts its archive and backups at this position.
+    pub is_encrypted: bool,
     /// The source's role after the last changes; `None` if it had further changes.
     pub role: Option<Role>,
     /// Changes before this position that are not applied yet. They contain no records.
@@ -169,6 +171,8 @@ pub(super) struct DownloadedBackup {
     /// If the source is a cluster: how it has described itself after the download.
     pub source: Option<SourceHistory>,
     pub lineage: Option<Lineage>,
+    /// Whether the source encrypts its archive and backups.
+    pub is_encrypted: bool,
 }
 
 impl Upstream {
@@ -257,6 +261,7 @@ impl Upstream {
                     database,
                     source: None,
                     lineage: timeline.lineage().cloned(),
+                    is_encrypted: newest.is_encrypted,
                 })
             }
             Upstream::Cluster(client, endpoints) => {
@@ -350,6 +355,7 @@ async fn fetch_from_cluster(
     }
 
     cursor.lineage = source.as_ref().map(|source| source.lineage.clone());
+    cursor.is_encrypted = source.as_ref().is_some_and(|source| source.is_encrypted);
     cursor.source = source;
     // The source sends an empty body if it has compacted some of the requested changes.
     if encoded.is_empty() {
@@ -414,6 +420,7 @@ async fn fetch_from_archive(
                 };
                 changes.newest = changes.newest.max(newest_min);
                 cursor.lineage = segment.header.lineage().cloned();
+                cursor.is_encrypted = segment.header.is_encrypted;
                 return Ok(FetchOutcome::Changes(changes.into()));
             }
         }
@@ -570,6 +577,7 @@ async fn verify_download(
         Ok(DownloadedBackup {
             database: Database::open(file)?,
             lineage: before.map(|before| before.lineage),
+            is_encrypted: after.as_ref().is_some_and(|after| after.is_encrypted),
             source: after,
         })
     } else {

@@ -77,14 +77,13 @@ impl World {
     }
 
     pub(super) fn standby_flags(&self, primary: &Site) -> String {
-        let source = match (self.setup.follows_archive, &self.setup.recipient) {
-            (false, _) => primary.client_urls(),
-            (true, None) => ARCHIVE_URL.to_owned(),
-            // With a key, the standby takes the archive for encrypted, and so encrypts its own.
-            (true, Some(_)) => format!(
+        let source = if self.setup.follows_archive {
+            format!(
                 "{ARCHIVE_URL} --standby-identity {}",
                 self.temp_dir.join("key").display()
-            ),
+            )
+        } else {
+            primary.client_urls()
         };
         format!("{} --standby-of {source}", self.archive_flags())
     }
