@@ -174,7 +174,7 @@ async fn incompatible_protocol_versions_reject_each_other() {
         panic!("{response:?}")
     };
     assert!(
-        reason.contains("versions 8 to 9") && reason.contains("the leader supports 1 to 5"),
+        reason.contains("versions 8 to 9") && reason.contains("the leader supports 1 to 6"),
         "{reason}"
     );
 
