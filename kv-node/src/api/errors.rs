@@ -69,6 +69,9 @@ pub enum ApiError {
     /// This node has a leader, but has not caught up since it was started.
     #[error("this node is catching up")]
     CatchingUp,
+    /// The cluster has found its disks rolled back, and serves again once it has skipped revisions.
+    #[error("the cluster is skipping revisions")]
+    SkippingRevisions,
     /// This node cannot serve the request now, and etcd's Go client is to send it again, to its
     /// next endpoint.
     #[error("no connection")]
@@ -172,7 +175,7 @@ impl ApiError {
             ApiError::Store(_) => table::STORE_FAILED,
             ApiError::NoMemory => table::TOO_MANY_REQUESTS,
             ApiError::InterruptedByCompaction => table::OVERTAKEN,
-            ApiError::CatchingUp => table::CATCHING_UP,
+            ApiError::CatchingUp | ApiError::SkippingRevisions => table::CATCHING_UP,
             ApiError::NoConnection => table::NO_CONNECTION,
             ApiError::LoginWithoutLeader(_) => table::NO_LOGIN,
             ApiError::Password(PasswordError::TooMany) => table::TOO_MANY_LOGINS,
@@ -386,6 +389,7 @@ mod tests {
             ApiError::NoMemory,
             ApiError::InterruptedByCompaction,
             ApiError::CatchingUp,
+            ApiError::SkippingRevisions,
             ApiError::NoConnection,
             ApiError::UnexpectedResponse,
             ApiError::PasswordlessUser,

@@ -15,11 +15,11 @@ const CURRENT_REVISION: i64 = 0;
 
 impl TestEnvironment {
     /// Makes all requests to the `file://` archive fail, as the loss of its mount does.
-    fn break_archive(&self) {
+    pub(super) fn break_archive(&self) {
         fs::rename(self.path("archive"), self.path("unmounted")).unwrap();
     }
 
-    fn repair_archive(&self) {
+    pub(super) fn repair_archive(&self) {
         fs::rename(self.path("unmounted"), self.path("archive")).unwrap();
     }
 }

@@ -214,6 +214,31 @@ async fn a_full_cluster_with_rolled_back_disks_skips_and_keeps_the_shared_histor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_open_during_the_skip_after_a_rollback_ends_as_compacted() {
+    let env = TestEnvironment::without_s3();
+    let mut site = env.prepare_site("east", ONE_NODE);
+    site.start(&format!("--archive={}", env.url("archive")))
+        .await;
+    let kept = site.write_keys("key/kept", 1).await;
+    site.wait_until_archived(kept).await;
+    site.copy_data_dir_to(&env.path("older")).await;
+    let lost = site.write_keys("key/lost", 3).await;
+    site.wait_until_archived(lost).await;
+
+    // Without its archive, the cluster does not notice the rollback.
+    site.replace_data_dir_with(&env.path("older")).await;
+    env.break_archive();
+    site.start(NO_NEW_FLAGS).await;
+    let mut watch = site.watch_from(kept);
+    watch.wait_until_logged("key/kept").await;
+    site.write_keys("key/reused", 1).await;
+    watch.wait_until_logged("key/reused").await;
+
+    env.repair_archive();
+    assert_ends_as_compacted(watch).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archives_and_standbys_carry_a_skip_that_no_write_has_followed() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");

@@ -27,7 +27,7 @@ use crate::{
         large_responses::admission::MemoryClaim,
         metrics::count_stream,
         request::{
-            calls::{Api, Consistency},
+            calls::{Api, Consistency, not_primary},
             session::Session,
             watch_permit::{AuthChanges, WatchPermit},
         },
@@ -255,7 +255,7 @@ fn observe_leaders(
                 result = observer.next() => map_to_lock_service_error(result),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
                 // Another cluster has become the primary, so answer as a standby does.
-                () = node.wait_until_superseded() => Err(ApiError::not_promoted()),
+                () = node.wait_until_superseded() => Err(not_primary(&node)),
             };
             match result {
                 Ok(leader) => Some((Ok(leader), Some(observer))),

@@ -20,7 +20,11 @@ use super::lease;
 use crate::{
     api::{
         errors::ApiError,
-        request::{calls::Consistency, session::Session, watch_permit::reject_watch},
+        request::{
+            calls::{Consistency, not_primary},
+            session::Session,
+            watch_permit::reject_watch,
+        },
     },
     format::types::ProposeError,
     watch::{AddError, Interest, Subscription, SubscriptionError},
@@ -211,7 +215,7 @@ impl LockQueue {
             // This node is shutting down. The client can repeat its call on another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
             // Another cluster has taken over from this one, which no longer accepts writes.
-            () = session.node().wait_until_superseded() => Err(ApiError::not_promoted()),
+            () = session.node().wait_until_superseded() => Err(not_primary(session.node())),
         };
 
         let should_keep_entry = match &result {

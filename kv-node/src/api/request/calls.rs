@@ -187,7 +187,7 @@ impl Api {
     /// leader.
     pub(in crate::api) fn require_primary(&self) -> Result<(), ApiError> {
         if self.0.node.is_standby() || self.0.node.is_becoming_standby() {
-            Err(ApiError::not_promoted())
+            Err(not_primary(&self.0.node))
         } else {
             Ok(())
         }
@@ -201,7 +201,7 @@ impl Api {
             return Err(ReadBarrierError::NoLeader.into());
         }
         if self.0.node.is_superseded() {
-            Err(ApiError::not_promoted())
+            Err(not_primary(&self.0.node))
         } else {
             Ok(())
         }
@@ -217,7 +217,7 @@ impl Api {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = node.wait_until_superseded() => ApiError::not_promoted(),
+                () = node.wait_until_superseded() => not_primary(&node),
                 () = wait_until_flag_stays_set(node.subscribe_leaderless(), grace) => ReadBarrierError::NoLeader.into(),
             }
         })
@@ -269,7 +269,7 @@ impl Api {
     /// Fails if the cluster is retired, because a new watch would never receive an event.
     pub(in crate::api) fn require_cluster_not_retired(&self) -> Result<(), ApiError> {
         if self.0.node.is_retired() {
-            Err(ApiError::not_promoted())
+            Err(not_primary(&self.0.node))
         } else {
             Ok(())
         }
@@ -281,7 +281,7 @@ impl Api {
         let node = self.0.node.clone();
         Box::pin(async move {
             node.wait_until_retired().await;
-            ApiError::not_promoted()
+            not_primary(&node)
         })
     }
 
@@ -569,6 +569,16 @@ async fn wait_until_flag_stays_set(mut flag: watch::Receiver<bool>, grace: Durat
         if grace.is_zero() || tokio::time::timeout(grace, cleared).await.is_err() {
             return;
         }
+    }
+}
+
+/// The error for a request that has found the cluster not to be the primary. One that only skips
+/// revisions is the primary again in a moment, if it is not already, so its clients must try again.
+pub(in crate::api) fn not_primary(node: &Node) -> ApiError {
+    if node.is_becoming_standby() || (!node.has_pending_skip() && node.is_standby()) {
+        ApiError::not_promoted()
+    } else {
+        ApiError::SkippingRevisions
     }
 }
 

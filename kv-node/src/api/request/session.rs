@@ -25,7 +25,7 @@ use futures::{
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
     AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Response,
-    Txn,
+    StandbyError, Txn,
     internals::{AccessRequest, raise_requested_ttls},
 };
 use kv_proto::{
@@ -38,7 +38,7 @@ use tokio::{sync::SemaphorePermit, time::Instant};
 
 use super::{
     accounting::{AuditContext, TxnPurpose, user_name},
-    calls::{Api, Consistency},
+    calls::{Api, Consistency, not_primary},
 };
 use crate::{
     api::{
@@ -728,7 +728,12 @@ impl Session {
                 .retry_while_leaderless(|| self.api.propose_with_origin(self.source, &command))
                 .await;
             proposal.end(result.as_ref().err());
-            result
+            result.map_err(|error| match error {
+                ApiError::Refused(Error::Standby(StandbyError::NotPromoted)) => {
+                    not_primary(self.node())
+                }
+                error => error,
+            })
         };
 
         pending.end(result.as_ref());

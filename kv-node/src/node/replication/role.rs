@@ -5,7 +5,7 @@
 
 use kv_core::{
     Source,
-    internals::{Role, role},
+    internals::{RevisionSkip, Role, role},
 };
 
 use crate::node::Node;
@@ -18,6 +18,12 @@ impl Node {
     /// Whether the cluster copies another one and waits to be promoted.
     pub(crate) fn is_standby(&self) -> bool {
         self.role() != Role::Primary
+    }
+
+    /// Whether the cluster only looks like a standby, until it has skipped revisions.
+    pub(crate) fn has_pending_skip(&self) -> bool {
+        let source = self.inner.store.with_state(|state| state.source().copied());
+        RevisionSkip::is_pending(source)
     }
 
     /// Whether the cluster is new, and is about to become a standby. A write would make it a second

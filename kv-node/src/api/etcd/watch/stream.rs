@@ -237,6 +237,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// watches. It does not do so on streams that were opened after it fell behind, because a
     /// client with a single endpoint keeps reconnecting, and would be notified each time.
     async fn close(&mut self, reason: ApiError) {
+        // A notification from after the skip would hide that the client has seen lost writes.
+        if matches!(reason, ApiError::SkippingRevisions) {
+            return self.end(reason.into());
+        }
+
         // `CatchingUp` means that this member has fallen behind its leader.
         let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_node_behind_at_open;
         let compacted = self.session.node().store().compacted();
