@@ -1255,7 +1255,7 @@ async fn console_requires_login_when_auth_is_enabled() {
     browser.press("Backups").await;
     browser.wait_for_text(" --user=root snapshot save ").await;
     browser
-        .wait_for_text("quorate snapshot restore backup.db --data-dir DIR ")
+        .wait_for_text("quorate snapshot restore backup.db --data-dir DIR")
         .await;
 
     browser.press("Log out").await;

@@ -101,7 +101,9 @@ fn compressed_or_piped_backup_is_read_like_the_plain_file() {
                     &*bytes,
                 )
                 .assert_success();
-                assert_eq!(file_names(&dir.join("new")), ["restore.quorate"]);
+                let mut restored = file_names(&dir.join("new"));
+                restored.sort();
+                assert_eq!(restored, ["restore.quorate", "restore.quorate.json"]);
                 assert!(fs::read(dir.join("new/restore.quorate")).unwrap() == plain);
                 fs::remove_dir_all(dir.join("new")).unwrap();
                 assert_eq!(file_names(dir), ["backup"]);
