@@ -229,7 +229,7 @@ async fn a_watch_that_is_open_during_the_skip_after_a_rollback_ends_as_compacted
     site.replace_data_dir_with(&env.path("older")).await;
     env.break_archive();
     site.start(NO_NEW_FLAGS).await;
-    let mut watch = site.watch_from(kept);
+    let watch = site.watch_from(kept);
     watch.wait_until_logged("key/kept").await;
     site.write_keys("key/reused", 1).await;
     watch.wait_until_logged("key/reused").await;
