@@ -177,6 +177,15 @@ impl Shipper {
         }
     }
 
+    /// Whether the cluster lacks changes that it has uploaded. This writes nothing, so any member
+    /// can ask.
+    ///
+    /// # Errors
+    /// [`ArchiveError`]
+    pub async fn is_rolled_back(&mut self, cluster: &impl Cluster) -> Result<bool, ArchiveError> {
+        Ok(self.attach_to_timeline(cluster).await? == Continuity::RolledBack)
+    }
+
     /// Uploads all remaining changes, if the cluster has a timeline. That needs no leader, so a
     /// node can call it while it shuts down.
     #[doc(hidden)]

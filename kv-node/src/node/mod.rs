@@ -257,6 +257,11 @@ impl Node {
         self.inner.read_index.has_caught_up()
     }
 
+    /// Whether this node has begun to serve clients.
+    pub fn is_serving(&self) -> bool {
+        *self.inner.is_serving.borrow()
+    }
+
     /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it
     /// finds no leader or stops.
     pub(crate) async fn wait_until_serving(&self, deadline: Instant) -> bool {

@@ -214,6 +214,23 @@ async fn a_full_cluster_with_rolled_back_disks_skips_and_keeps_the_shared_histor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_write_after_a_rollback_of_all_disks_passes_the_archived_revisions() {
+    let env = TestEnvironment::without_s3();
+    let mut site = env.prepare_site("east", ONE_NODE);
+    site.start(&format!("--archive={}", env.url("archive")))
+        .await;
+    site.wait_until_archived(site.write_keys("key/kept", 1).await)
+        .await;
+    site.copy_data_dir_to(&env.path("older")).await;
+    let lost = site.write_keys("key/lost", 3).await;
+    site.wait_until_archived(lost).await;
+
+    site.replace_data_dir_with(&env.path("older")).await;
+    site.start(NO_NEW_FLAGS).await;
+    assert!(site.write_keys("key/new", 1).await > lost);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_is_open_during_the_skip_after_a_rollback_ends_as_compacted() {
     let env = TestEnvironment::without_s3();
     let mut site = env.prepare_site("east", ONE_NODE);

@@ -4,7 +4,8 @@
 //! their keys are deleted and their locks free. Only the archive distinguishes it from a new
 //! cluster, so every empty cluster waits until it can read its archive. An unreadable archive or
 //! a missing directory is not assumed to be empty, because the same outage may have destroyed the
-//! disks and cut off the object store. A cluster that has data never waits for its archive.
+//! disks and cut off the object store. A cluster that has data waits for its archive only
+//! briefly, see `rollback`.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use kv_archive::{Archive, ArchiveError};
 use kv_core::State;
 use tokio::time::sleep;
 
+use super::lineage_id;
 use crate::{
     cluster::status::Check,
     node::{Node, change_stream::POLL_INTERVAL},
@@ -38,11 +40,7 @@ impl ArchiveContents {
     /// Whether it may hold data that an empty cluster lacks. Users, roles and leases take no
     /// revision and may be encrypted, so any timeline of another lineage counts.
     fn has_data_missing_from(&self, node: &Node) -> bool {
-        let own_id = node
-            .cluster_config()
-            .history
-            .as_ref()
-            .map(|lineage| lineage.id);
+        let own_id = lineage_id(node);
         self.has_keys || self.lineage_ids.iter().any(|id| Some(*id) != own_id)
     }
 }

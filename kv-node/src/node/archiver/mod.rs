@@ -20,7 +20,7 @@
 pub(crate) mod empty_cluster;
 mod fence;
 pub(crate) mod policy;
-mod rollback;
+pub(crate) mod rollback;
 mod source;
 pub(crate) mod unarchived;
 mod upkeep;
@@ -85,6 +85,11 @@ pub(crate) async fn run(
 fn publish_report(node: &Node, report: Option<copies::Archive>) {
     metrics::record_archive(report.as_ref().unwrap_or(&copies::Archive::default()));
     node.inner.archive_and_standby_status.lock().archive = report;
+}
+
+fn lineage_id(node: &Node) -> Option<u64> {
+    let config = node.cluster_config();
+    config.history.as_ref().map(|lineage| lineage.id)
 }
 
 fn saturating_millis(duration: Duration) -> u64 {
@@ -263,7 +268,7 @@ impl Archiver<'_> {
             .map_err(|error| ArchiveError::Cluster(error.to_string()))?;
 
         let shipped = shipper
-            .step(&ChangeSource::for_leader(node, self.options))
+            .step(&ChangeSource::for_running_node(node, self.options))
             .await?;
         if let Shipped::RolledBack(common_revision) = shipped {
             self.handle_rollback(common_revision).await?;
@@ -289,12 +294,7 @@ impl Archiver<'_> {
 
         // After a failed upload, the previous head stays valid unless the cluster has moved to
         // another lineage.
-        let lineage_id = self
-            .node
-            .cluster_config()
-            .history
-            .as_ref()
-            .map(|lineage| lineage.id);
+        let lineage_id = lineage_id(self.node);
         let previous_head = state.head.take().filter(|head| {
             head.header
                 .lineage()

@@ -3,18 +3,60 @@
 //! The primary normally begins a new lineage, so that the lost writes stay in the archive, and
 //! skips their revisions. But it may also have forgotten that another cluster has taken over, and
 //! must then stop its writes again.
+//!
+//! A rollback restarts every member. So each one compares the cluster with the archive before it
+//! serves, and no client sees a revision for the second time while the leader is still checking.
 
-use kv_archive::{ArchiveError, Header, Timeline, internals::highest_revision};
+use std::time::Duration;
+
+use kv_archive::{ArchiveError, Header, Shipper, Timeline, internals::highest_revision};
 use kv_core::{
     Source, StandbyChange,
     internals::{Lineage, LogCommand, RevisionSkip},
 };
+use tokio::time::{sleep, timeout};
 
-use super::Archiver;
+use super::{Archiver, lineage_id, source::ChangeSource};
 use crate::{
     format::types::AppliedClusterConfig,
-    node::cluster_config::{ConfigChangeError, forget_last_promotion, standby_command},
+    node::{
+        Node,
+        change_stream::{ArchiveAndStandbyOptions, POLL_INTERVAL},
+        cluster_config::{ConfigChangeError, forget_last_promotion, standby_command},
+    },
 };
+
+/// How long a starting node waits for its archive. An outage of the object store must not become
+/// one of the cluster.
+const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// If the archive shows a rollback, returns once the leader has stopped the cluster's writes.
+pub(crate) async fn wait_until_handled(node: &Node, options: &ArchiveAndStandbyOptions) {
+    test_only_bug!("rolled-back-cluster-serves-unchecked" => return);
+    let lineage_at_start = lineage_id(node);
+    let is_handled = || node.is_standby() || lineage_id(node) != lineage_at_start;
+    if is_handled() || !is_rolled_back(node, options).await {
+        return;
+    }
+
+    tracing::info!(
+        "the archive has changes that this cluster lacks: waiting until a leader with --archive has skipped their revisions"
+    );
+    while !is_handled() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// False if the archive cannot be read in time. The leader then reports that, and keeps trying.
+async fn is_rolled_back(node: &Node, options: &ArchiveAndStandbyOptions) -> bool {
+    let Some(archive) = options.archive.clone() else {
+        return false;
+    };
+    let source = ChangeSource::for_running_node(node, options);
+    let mut shipper = Shipper::new(archive);
+    let check = Box::pin(shipper.is_rolled_back(&source));
+    matches!(timeout(STARTUP_CHECK_TIMEOUT, check).await, Ok(Ok(true)))
+}
 
 impl Archiver<'_> {
     /// Fences the cluster again if another one has taken over, and otherwise begins a new lineage.

@@ -28,18 +28,18 @@ pub(super) struct ChangeSource<'a> {
     options: &'a ArchiveAndStandbyOptions,
     /// False for the final upload at shutdown. Raft has stopped then, so no read barrier is
     /// possible.
-    is_leading: bool,
+    is_running: bool,
 }
 
 impl<'a> ChangeSource<'a> {
-    pub(super) fn for_leader(
+    pub(super) fn for_running_node(
         node: &'a Node,
         options: &'a ArchiveAndStandbyOptions,
     ) -> ChangeSource<'a> {
         ChangeSource {
             node,
             options,
-            is_leading: true,
+            is_running: true,
         }
     }
 }
@@ -55,7 +55,7 @@ impl Cluster for ChangeSource<'_> {
     }
 
     async fn catch_up(&self) -> Result<(), ArchiveError> {
-        if !self.is_leading {
+        if !self.is_running {
             return Ok(());
         }
 
@@ -133,7 +133,7 @@ pub(crate) async fn upload_last_changes(node: &Node, options: &ArchiveAndStandby
     let source = ChangeSource {
         node,
         options,
-        is_leading: false,
+        is_running: false,
     };
     let error = match timeout(LAST_UPLOAD_TIMEOUT, Shipper::new(archive).finish(&source)).await {
         Ok(Ok(())) => return,

@@ -228,7 +228,7 @@ async fn run_until_stopped(
 /// a new member. A node that is removed after it has begun to serve clients exits instead.
 fn uses_subdir_of_removed_member(running: &Running, node: &Node) -> bool {
     let uses_discovery = running.settings.bootstrap.uses_discovery();
-    let has_served = *node.inner.is_serving.borrow();
+    let has_served = node.is_serving();
     running.settings.shares_data_dir
         && uses_discovery
         && !has_served

@@ -3,7 +3,6 @@
 //! a voter that has lost its disk, also waits until it is promoted, because operators take a
 //! healthy member as the sign that they may stop the next one.
 
-use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::exposure;
@@ -13,14 +12,18 @@ use crate::{
     consensus::raft::Raft,
     consensus::raft::roles::RoleWatcher,
     format::types::MemberRole,
-    node::{Node, archiver::empty_cluster},
+    node::{
+        Node,
+        archiver::{empty_cluster, rollback},
+        change_stream::ArchiveAndStandbyOptions,
+    },
     security::tls::LoadedTls,
 };
 
 /// What a node checks once it has caught up.
 pub(super) struct StartupChecks {
-    /// The archive, which must have no data if the cluster is empty.
-    archive: Option<Archive>,
+    /// Names the archive, which must have no data that the cluster lacks.
+    copies: ArchiveAndStandbyOptions,
     /// The client URLs that need authentication to be safe.
     exposed_urls: Vec<String>,
 }
@@ -28,7 +31,7 @@ pub(super) struct StartupChecks {
 impl StartupChecks {
     pub(super) fn new(settings: &Settings, tls: &LoadedTls) -> StartupChecks {
         StartupChecks {
-            archive: settings.archive_and_standby.archive.clone(),
+            copies: settings.archive_and_standby.clone(),
             exposed_urls: exposure::exposed_urls(&settings.listen_client, tls.client.as_ref()),
         }
     }
@@ -66,9 +69,10 @@ pub(super) async fn admit_clients_when_ready(
     // From now on, this node votes by the rules of Raft alone, without its extra checks of the
     // peers' logs.
     inner.peer_logs.mark_caught_up();
+    rollback::wait_until_handled(&node, &checks.copies).await;
     node.wait_for_revision_skip().await;
     // An empty cluster whose backup archive has data may have lost its disks, and must not serve.
-    if let Some(archive) = &checks.archive {
+    if let Some(archive) = &checks.copies.archive {
         empty_cluster::wait_until_safe_to_serve(&node, archive).await;
     }
     exposure::warn_if_open(&node, &checks.exposed_urls);

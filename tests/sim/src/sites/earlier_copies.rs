@@ -3,6 +3,7 @@
 
 use kv_archive::{Point, Restored};
 use kv_core::internals::SkipTarget;
+use kv_node::Node;
 
 use super::{
     CheckResult, World,
@@ -100,6 +101,17 @@ impl World {
         primary.roll_back_disks(images);
         let issued = self.highest_revision();
         primary.start();
+        let serving = async || primary.leader().filter(Node::is_serving);
+        let revision = wait_for("a leader that serves", serving)
+            .await?
+            .store()
+            .revision();
+        if revision <= issued {
+            return Err(format!(
+                "clients are served at revision {revision}, after revision {issued}"
+            ));
+        }
+
         let leader = wait_for("a new lineage", async || {
             let leader = primary.up_to_date_leader().await?;
             (primary.status().history != lineage).then_some(leader)

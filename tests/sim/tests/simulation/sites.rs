@@ -112,5 +112,6 @@ detection_tests! {
     promotion_misses_new_timeline DisasterAfterSwitchover "is lost";
     source_rollback_forgotten OlderDisks "is lost";
     forced_promotion_skips_one_epoch EarlierCopies "is issued after";
-    rollback_reuses_revisions EarlierCopies "is issued after";
+    rollback_reuses_revisions EarlierCopies "after revision";
+    rolled_back_cluster_serves_unchecked EarlierCopies "clients are served at";
 }

@@ -253,7 +253,7 @@ pub const MISTAKES: [Mistake; 45] = [
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
-pub const MULTI_SITE_MISTAKES: [Mistake; 20] = [
+pub const MULTI_SITE_MISTAKES: [Mistake; 21] = [
     mistake(
         "conflict-counts-as-stored",
         "a merge deletes its parts after a 409, as if the merged object existed",
@@ -352,6 +352,11 @@ pub const MULTI_SITE_MISTAKES: [Mistake; 20] = [
     mistake(
         "rollback-reuses-revisions",
         "a cluster that finds its disks rolled back issues the lost revisions again",
+        "Quorate at release 0.1.6",
+    ),
+    mistake(
+        "rolled-back-cluster-serves-unchecked",
+        "a cluster with rolled-back disks serves clients before it has read its archive",
         "Quorate at release 0.1.6",
     ),
 ];
