@@ -69,6 +69,20 @@ impl Batch {
         self.writes
     }
 
+    /// The same writes, in batches of at most `writes_max`.
+    pub(super) fn split(&self, writes_max: usize) -> impl Iterator<Item = Batch> {
+        self.writes.chunks(writes_max).map(|writes| {
+            let mut batch = Batch::default();
+            for (key, value) in writes.iter().cloned() {
+                match value {
+                    Some(value) => batch.put(key, value),
+                    None => batch.delete(key),
+                }
+            }
+            batch
+        })
+    }
+
     /// Number of writes.
     pub fn len(&self) -> usize {
         self.writes.len()

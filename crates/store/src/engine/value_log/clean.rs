@@ -221,6 +221,7 @@ mod tests {
         index_allowance_bytes: 0,
         pending_bytes_max: 0,
         pending_entries_max: 0,
+        index_batch_entries_max: 0,
         entries_per_slice: 0,
         schema: super::super::EngineSchema::NONE,
     };

@@ -8,7 +8,7 @@
 use std::time::Instant;
 
 use super::{EngineError, ValueLog, checkpoint, writer_state::WriterState};
-use crate::engine::{Batch, COMMIT_DURATION, guard::to_sync_error};
+use crate::engine::{Batch, COMMIT_DURATION, Engine, guard::to_sync_error};
 
 impl ValueLog {
     /// Whether there are enough pending writes for a commit.
@@ -39,7 +39,7 @@ impl ValueLog {
             }
         }
         self.add_to_manifest(writer, &batch)?;
-        self.with_index(|index| index.batch(&batch))?;
+        self.with_index(|index| self.write_to_index(index, &batch))?;
         metrics::histogram!(COMMIT_DURATION).record(started_at.elapsed());
 
         // Take the map out first, so that it is freed after the lock is released.
@@ -55,6 +55,21 @@ impl ValueLog {
         // Recompute the reported size of the index from those of sled and the manifest.
         self.update_index_size(writer);
         Ok(())
+    }
+
+    /// Writes a commit, whose keys are in order, to an index. sled applies the writes of a batch in
+    /// random order, which is three times slower once their pages exceed its cache. It also answers
+    /// no reads meanwhile, and keeps every page that it replaces.
+    ///
+    /// After a crash between two batches, the index matches no digest of the manifest, and is
+    /// rebuilt from it.
+    pub(super) fn write_to_index(
+        &self,
+        index: &dyn Engine,
+        commit: &Batch,
+    ) -> Result<(), EngineError> {
+        let mut batches = commit.split(self.options.index_batch_entries_max);
+        batches.try_for_each(|batch| index.batch(&batch))
     }
 
     fn add_to_manifest(&self, writer: &mut WriterState, batch: &Batch) -> Result<(), EngineError> {

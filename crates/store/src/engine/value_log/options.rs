@@ -47,6 +47,9 @@ pub(super) struct ValueLogOptions {
     /// Pending writes are also committed once they reach this many entries. Reads of the index wait
     /// while it applies them, and it keeps every page that they replace.
     pub(super) pending_entries_max: usize,
+    /// A commit with more entries reaches the index in several batches. It takes a single revision
+    /// with thousands of leases to get there.
+    pub(super) index_batch_entries_max: usize,
     /// Background work is done in short slices, during which writes wait. Each examines this many
     /// index entries.
     pub(super) entries_per_slice: usize,
@@ -61,6 +64,7 @@ impl Default for ValueLogOptions {
             index_allowance_bytes: 16 << 20,
             pending_bytes_max: 2 << 20,
             pending_entries_max: 1024,
+            index_batch_entries_max: 4096,
             entries_per_slice: 1024,
             schema: EngineSchema::NONE,
         }

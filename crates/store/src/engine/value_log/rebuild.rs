@@ -113,7 +113,7 @@ impl ValueLog {
         let Some(rebuilding) = &writer.rebuild else {
             return;
         };
-        if let Err(error) = rebuilding.index.batch(batch) {
+        if let Err(error) = self.write_to_index(&*rebuilding.index, batch) {
             tracing::warn!("cannot rebuild the index yet: {error}");
             // Writes continue, but an I/O error is shown in the node's status.
             self.record_recovered_error(error);

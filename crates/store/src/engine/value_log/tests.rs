@@ -21,6 +21,7 @@ const OPTIONS: ValueLogOptions = ValueLogOptions {
     index_allowance_bytes: 256,
     pending_bytes_max: 6 << 10,
     pending_entries_max: 12,
+    index_batch_entries_max: 7,
     entries_per_slice: 5,
     schema: EngineSchema {
         // Tells which copy of the index is newer. With a constant other than 0 (unknown), both seem
