@@ -196,8 +196,13 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
 
     let revision = checked.revision + args.bump_revision;
     let instructions = start_instructions(data_dir, bootstrap_member.as_ref());
+    let skip = if args.skips_revisions() {
+        " New writes get much higher revisions, which no client has seen."
+    } else {
+        ""
+    };
     print(format!(
-        "{} contains the data of revision {revision}.\n\n{instructions}\n",
+        "{} contains the data of revision {revision}.{skip}\n\n{instructions}\n",
         data_dir.display()
     ))?;
     Ok(Exit::Ok)
