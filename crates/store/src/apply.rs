@@ -22,6 +22,9 @@ use crate::{
 /// A log index and its command; `None` for Raft's own entries.
 pub type LogEntry<'a> = (u64, Option<LogCommand<'a>>);
 
+/// A [`LogEntry`] whose command is a [`LogCommand::Plain`].
+pub type Entry = (u64, Option<Command>);
+
 /// The effects of applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {

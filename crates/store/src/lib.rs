@@ -31,7 +31,6 @@ mod block;
 mod bulk;
 mod changes;
 mod codec;
-mod compat;
 mod compression;
 mod current;
 mod damage;
@@ -79,10 +78,8 @@ mod times;
 mod walk;
 mod writer;
 
-// The effects of applied log entries.
-pub use apply::Applied;
-// `Provenance` says where the authors of a log entry's revisions come from.
-pub use compat::{Entry, Provenance};
+// Log entries, and their effects.
+pub use apply::{Applied, Entry};
 // The name of the metric for the duration of a commit.
 pub use engine::COMMIT_DURATION;
 pub use engine::{

@@ -16,14 +16,14 @@ use std::{
 use bytes::Bytes;
 use kv_core::{
     Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Revision,
-    State, Txn, internals::AccessRequest,
+    State, Txn,
+    internals::{AccessRequest, LogCommand},
 };
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AppliedPoint, Loaded,
-    apply::{self, Applied, CurrentValues, LogEntry},
-    compat::{self, Entry, Provenance},
+    apply::{self, Applied, CurrentValues, Entry, LogEntry},
     current::NEWEST_FORMAT,
     directory::{self, StoreDir, open_error},
     engine::{Engine, EngineError, Size},
@@ -271,25 +271,11 @@ impl Store {
     /// If two threads apply at once, or if the entries do not follow the last applied one: either
     /// would make this node's state differ from that of the others.
     pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
-        let no_provenances: &[Provenance<'_>] = &[];
-        self.apply_with(entries, no_provenances, raft)
-    }
-
-    /// Like [`Store::apply`], with the provenance of each entry, which determines the author (user,
-    /// address and time) that is recorded for its revisions.
-    ///
-    /// # Errors
-    /// As [`Store::apply`].
-    ///
-    /// # Panics
-    /// As [`Store::apply`].
-    pub fn apply_with(
-        &self,
-        entries: &[Entry],
-        provenances: &[Provenance<'_>],
-        raft: Bytes,
-    ) -> Result<Applied, StoreFault> {
-        let applied = self.apply_entries(&compat::to_log_entries(entries, provenances), raft);
+        let entries: Vec<_> = entries
+            .iter()
+            .map(|(index, command)| (*index, command.clone().map(LogCommand::Plain)))
+            .collect();
+        let applied = self.apply_entries(&entries, raft);
         // Callers of this method cannot repair a store, so the next open has to tell them to
         // rebuild it.
         if matches!(applied, Err(StoreFault::Damaged(_))) {
