@@ -182,33 +182,6 @@ pub(crate) fn decode_response<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(message)?, extensions))
 }
 
-/// Encoded Protobuf fields that etcd added to a response after its Rust struct was released. A
-/// released struct cannot gain fields, so a handler puts this value into the extensions of its
-/// unary response instead, and the bytes are appended to the encoded message.
-#[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
-pub struct AppendedFields(pub(crate) &'static [u8]);
-
-/// A message followed by additional encoded fields.
-struct ExtendedMessage(ErasedMessage, AppendedFields);
-
-impl Encode for ExtendedMessage {
-    fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        let ExtendedMessage(ErasedMessage(message), AppendedFields(fields)) = self;
-        message.encode(buffer);
-        buffer.put_slice(fields);
-    }
-}
-
-fn append_later_fields(response: Response<ErasedMessage>) -> Response<ErasedMessage> {
-    match response.extensions().get::<AppendedFields>().copied() {
-        Some(fields) => {
-            response.map(|message| ErasedMessage(Box::new(ExtendedMessage(message, fields))))
-        }
-        None => response,
-    }
-}
-
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ErasedMessage>, Status>> + Send>>;
 
 /// A unary method of a service.
@@ -225,9 +198,7 @@ impl ErasedUnaryService {
             match decode(message) {
                 Ok(message) => {
                     let response = service.call(Request::from_parts(metadata, extensions, message));
-                    Box::pin(async {
-                        Ok(append_later_fields(response.await?.map(ErasedMessage::new)))
-                    })
+                    Box::pin(async { Ok(response.await?.map(ErasedMessage::new)) })
                 }
                 Err(status) => Box::pin(ready(Err(status))),
             }

@@ -24,11 +24,4 @@ pub use crate::{
     was_cut_off as is_unprocessed_after_goaway,
 };
 
-// Encoded fields that are appended to a response, because its released struct cannot gain fields.
-use crate::codec::AppendedFields;
-
-/// An empty `downgradeInfo`, field 13 of `StatusResponse`: its tag with the length-delimited wire
-/// type (2), and a length of 0.
-pub const EMPTY_DOWNGRADE_INFO: AppendedFields = AppendedFields(&[13 << 3 | 2, 0]);
-
 pub use kept_history::KeptHistory;

@@ -59,7 +59,7 @@ fn insert_erased_codec(code: &str) -> String {
 #[test]
 fn generated_code_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
-    let mut descriptors = protox::compile(PROTO_FILES, ["proto"]).unwrap();
+    let descriptors = protox::compile(PROTO_FILES, ["proto"]).unwrap();
 
     // Every node decodes the descriptors, and has no use for their comments.
     let mut without_comments = descriptors.clone();
@@ -71,19 +71,6 @@ fn generated_code_is_up_to_date() {
         without_comments.encode_to_vec(),
     )
     .unwrap();
-
-    // No code is generated for the field `downgradeInfo`, because the released struct of its
-    // message cannot grow. Nodes append it to the encoded message instead: see `AppendedFields` in
-    // `src/codec.rs`.
-    for file in &mut descriptors.file {
-        file.message_type
-            .retain(|message| message.name() != "DowngradeInfo");
-        for message in &mut file.message_type {
-            message
-                .field
-                .retain(|field| field.name() != "downgradeInfo");
-        }
-    }
 
     tonic_prost_build::configure()
         .bytes(".")

@@ -661,6 +661,9 @@ pub struct StatusResponse {
     /// The limit on `db_size_in_use`, in bytes. Exceeding it raises the `NOSPACE` alarm.
     #[prost(int64, tag = "12")]
     pub db_size_quota: i64,
+    /// The state of a downgrade. Always empty in Quorate.
+    #[prost(message, optional, tag = "13")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
 /// A request for a hash of one member's keys and history.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1427,6 +1430,16 @@ pub struct AuthRoleRevokePermissionResponse {
     /// The responding member and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
+}
+/// The state of a downgrade of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeInfo {
+    /// Whether a downgrade is in progress. Always false in Quorate.
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    /// The etcd version that the downgrade leads to. Always empty in Quorate.
+    #[prost(string, tag = "2")]
+    pub target_version: ::prost::alloc::string::String,
 }
 /// The kind of an alarm. An alarm on any member restricts the whole cluster, but not its reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -21,7 +21,6 @@ use kv_process::internals::format_with_causes;
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
-    internals::EMPTY_DOWNGRADE_INFO,
     internals::erase_log::{ENABLED, ERASE_LOG_HEADER, LOG_ERASED_HEADER},
     internals::hold::Client as ClientKind,
 };
@@ -75,6 +74,7 @@ impl MaintenanceService {
             is_learner: status.is_learner,
             storage_version: self.api.version().cluster_version(),
             db_size_quota: saturating_i64(status.quota_bytes),
+            downgrade_info: Some(pb::DowngradeInfo::default()),
         }
     }
 
@@ -415,10 +415,7 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let call = self.api.metrics().start_call(Method::Status);
-        let mut response = call.end(Ok(self.status()))?;
-        // Adds an empty `downgradeInfo` field to the encoded response.
-        response.extensions_mut().insert(EMPTY_DOWNGRADE_INFO);
-        Ok(response)
+        call.end(Ok(self.status()))
     }
 
     async fn alarm(
