@@ -14,7 +14,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory, Parser, Subcommand, error::ErrorKind};
-use kv_cli::internals::{Cli, with_concise_help, with_safe_suggestions};
+use kv_cli::{Cli, with_concise_help, with_safe_suggestions};
 use kv_node::cli::like_etcd;
 use kv_process::{errln, outln, settings};
 use loadbalancer::commands;
@@ -58,9 +58,9 @@ pub(crate) enum MainCommand {
     /// Create a new cluster from the data of a cluster that lost its quorum
     Recover(kv_node::recover::Args),
     /// Create a backup from the readable parts of a damaged data directory
-    Salvage(kv_node::internals::SalvageArgs),
+    Salvage(kv_node::salvage::Args),
     /// Run the load balancer
-    Balancer(ServerArgs<loadbalancer::internals::AllFlags>),
+    Balancer(ServerArgs<loadbalancer::Args>),
     /// Run any HTTP or gRPC server, and announce it to the balancers
     #[command(after_help = services::ANNOUNCE_HELP, mut_arg("write_out", |flag| flag.hide(true)))]
     Announce(ServerArgs<WithClientFlags<commands::announce::Args>>),
@@ -69,7 +69,7 @@ pub(crate) enum MainCommand {
     #[command(mut_arg("write_out", |flag| flag.help("Output format: table or json [default: table]").hide_possible_values(true)))]
     Services(WithClientFlags<commands::ProbeArgs>),
     /// Run the web app
-    Web(ServerArgs<webapp::internals::AllFlags>),
+    Web(ServerArgs<webapp::Args>),
     /// Inject faults into a cluster under load, and check its guarantees
     #[cfg(feature = "demo")]
     Chaos(quorate_chaos::cli::Args),
@@ -410,7 +410,7 @@ fn refuse_ignored_settings(matches: &clap::ArgMatches) -> Result<(), clap::Error
     };
 
     if COMMANDS_WITH_CLIENT_FLAGS.contains(&name) {
-        kv_cli::internals::refuse_ignored_settings(running, matches)?;
+        kv_cli::refuse_ignored_settings(running, matches)?;
     }
     // etcd starts despite unknown variables, and setups that run it may rely on that.
     let checks_etcd_variables = name == NODE && !is_etcd();
@@ -461,7 +461,7 @@ pub(crate) fn full_parser() -> Command {
         parser = parser.subcommand(subcommand.display_order(CLIENT_DISPLAY_ORDER));
     }
 
-    kv_cli::internals::with_grouped_help(parser)
+    kv_cli::with_grouped_help(parser)
 }
 
 #[cfg(test)]

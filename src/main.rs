@@ -24,7 +24,7 @@ mod version;
 use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
-use kv_cli::internals::{BUILD_WARNING as UNOPTIMIZED_BUILD_WARNING, few_worker_threads};
+use kv_cli::{BUILD_WARNING, few_worker_threads};
 use kv_node::cli::LogArgs;
 use kv_process::{
     child::EXIT_WITH_PARENT, errln, internals::configured_threads,
@@ -141,7 +141,7 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
     match command {
         #[cfg(feature = "demo")]
         MainCommand::Demo(args) => {
-            if let Some(warning) = UNOPTIMIZED_BUILD_WARNING {
+            if let Some(warning) = BUILD_WARNING {
                 errln!("note: {warning}");
             }
             return demo::run(args, shutdown_or_output_closed(shutdown)).await;
@@ -152,16 +152,16 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
             kv_node::run(args, shutdown).await?;
         }
         MainCommand::Recover(args) => kv_node::recover::run(&args)?,
-        MainCommand::Salvage(args) => return Ok(kv_node::internals::salvage(&args)?),
+        MainCommand::Salvage(args) => return Ok(kv_node::salvage::run(&args)?),
         MainCommand::Balancer(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-balancer")?;
-            args.run(Box::pin(shutdown)).await?;
+            loadbalancer::run(args, Box::pin(shutdown)).await?;
         }
         MainCommand::Web(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-web")?;
-            args.run(Box::pin(shutdown)).await?;
+            webapp::run(args, Box::pin(shutdown)).await?;
         }
         MainCommand::Announce(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
@@ -176,7 +176,7 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
         }
         MainCommand::Health(args) => return Ok(health::run(args).await),
         MainCommand::Completion { shell } => {
-            let script = kv_cli::internals::completion(shell, cli::completion_parser());
+            let script = kv_cli::completion(shell, cli::completion_parser());
             kv_process::output::print(script).context("cannot write to standard output")?;
         }
     }
@@ -211,7 +211,7 @@ fn start_node_log(args: &kv_node::cli::Args, warnings: Vec<String>) -> anyhow::R
     start_log(&args.log_level, |_| args.log_filter(), &args.log, warnings)?;
 
     // The demo sets this variable for its children, and prints the warning once for all of them.
-    if let Some(warning) = UNOPTIMIZED_BUILD_WARNING
+    if let Some(warning) = BUILD_WARNING
         && std::env::var_os(EXIT_WITH_PARENT).is_none()
     {
         tracing::warn!("{warning}");

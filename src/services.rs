@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
-use kv_cli::{WriteOut, extension::table as format_table, internals::Global as ClientFlags};
+use kv_cli::{Global, WriteOut, format_table};
 use kv_process::{errln, internals::escape_json_controls, output::print};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
@@ -37,7 +37,7 @@ pub(crate) struct WithClientFlags<A: clap::Args> {
     #[command(flatten)]
     args: A,
     #[command(flatten)]
-    global: ClientFlags,
+    global: Global,
 }
 
 /// Runs `quorate announce`.

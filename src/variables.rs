@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use clap::{ArgMatches, Command};
-use kv_cli::internals::flag_variables;
+use kv_cli::flag_variables;
 use kv_node::cli::like_etcd;
 use kv_process::settings::{ValueError, variable_names as names_in_environment};
 use kv_process::{child::EXIT_WITH_PARENT, settings};

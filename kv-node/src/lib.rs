@@ -4,8 +4,7 @@
 //!
 //! | layer | job |
 //! | --- | --- |
-//! | `compat` | the released [`Config`], which converts into the settings |
-//! | `startup` | puts a [`Node`] together, and stops it; [`recover`] |
+//! | `startup` | puts a [`Node`] together, and stops it; [`recover`] and [`salvage`] |
 //! | [`cli`] | flags, and the settings that they result in |
 //! | `api` | what clients send: ports, etcd's services, REST, probes |
 //! | `overview` | cluster status, and detection of the problems that it lists |
@@ -30,7 +29,8 @@
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let flags = ["node", "--data-dir", "data", "--listen-client-urls", "http://127.0.0.1:12379"];
 //! let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(flags);
-//! let mut running = Running::open(Args::from_arg_matches(&matches)?.config()?).await?;
+//! let settings = Args::from_arg_matches(&matches)?.into_settings()?;
+//! let mut running = Running::open(settings).await?;
 //! let node = running.start(Env::real()).await?;
 //! // The node serves http://127.0.0.1:12379 until it is stopped.
 //! running.stop(&node).await;
@@ -47,7 +47,6 @@ mod runtime;
 mod api;
 pub mod cli;
 mod cluster;
-mod compat;
 mod consensus;
 mod data_dir;
 mod format;
@@ -60,107 +59,82 @@ pub mod watch;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use api::fuzz;
-// `Browsers` holds the origins and host names that are allowed in requests from browsers.
-pub use api::{Browsers, ClientPort};
-// `Policy` configures automatic membership changes. A `Change` is one that a client requests, which
-// results in `Changed` or a `Refusal`.
+pub use api::{
+    Browsers, ClientPort,
+    errors::ApiError,
+    server::{PortLimits, Security, serve, switch::Port},
+};
+pub use cli::settings::Settings;
 pub use cluster::{
     bootstrap::Bootstrap,
+    control::{ControlClient, MemberRequest, MemberResponse, ProtocolRange},
     membership::{
         autopilot::Policy,
         changes::ChangeError,
+        report::{AutopilotReport, MemberHealth, Role},
         rules::{Change, Changed, Refusal},
     },
     status::MemberInfo,
 };
-pub use compat::{Config, run_node};
-pub use consensus::read_index::ReadBarrierError;
-pub use format::types::ProposeError;
+pub use consensus::{
+    peer::{
+        network::{
+            Dial, Network, Transport, TransportError, dial, http2_transport, was_never_accepted,
+        },
+        resolver::CachingResolver,
+    },
+    raft::log_store::LogStore,
+    read_index::ReadBarrierError,
+};
+pub use data_dir::{
+    identity::{DataDir, StoredIdentity},
+    storage::{StorageError, open_store},
+};
+pub use format::{
+    decode,
+    entry::is_membership,
+    protocol::Formats,
+    types::{
+        Attempt, EntryOutcome, LogId, Member, Proposal, ProposeError, SnapshotMeta,
+        StoredMembership, TypeConfig,
+    },
+};
 #[cfg(feature = "faults")]
 pub use node::faults::FaultSettings;
-// `Env` is a node's access to the disk, the network and clocks.
-// `Schedule` says when and where backups are saved.
 pub use node::{
     Limits, Node,
+    change_stream::{ArchiveAndStandbyOptions, Upstream},
     env::Env,
     maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
 };
-// `Listen` is an address to listen on, with its protocols.
-pub use runtime::{blocking::worker_threads, urls::Listen};
+pub use runtime::{
+    blocking::worker_threads,
+    resources::Resources,
+    urls::{Listen, parse_listen_urls},
+};
 pub use security::{
     auth::{AuthOptions, TokenKind},
     tls::Tls,
 };
-// `Running` holds a node's open ports and data directory, even before Raft starts.
 pub use startup::{
-    recover,
-    running::{PeerPort, RunError, Running},
+    recover::{self, rebuild::recovered_identity},
+    running::{PeerPort, RunError, Running, lifecycle::run_node},
+    salvage,
 };
+pub use telemetry::audit::AuditOptions;
 
 use kv_process::internals::make_new_files_private;
-use startup::running;
 
-/// Internals for the simulation and this crate's integration tests. They change without notice.
-#[doc(hidden)]
-pub mod internals {
-    // `PortLimits` are the limits that all ports of one kind share. `Formats` are the newest
-    // versions that a release sends and stores. `Attempt` is the result of one try to propose a
-    // command. `ArchiveAndStandbyOptions` configures the archive and standby replication, and
-    // `Upstream` is the value of `--standby-of`.
+/// The tables from which the reference is generated.
+pub mod reference {
     pub use crate::{
         api::{
-            errors::ApiError,
-            server::{PortLimits, Security, serve, switch::Port},
+            REST_ERRORS,
+            errors::table::{ERRORS, ErrorInfo, ExecutionStatus},
         },
-        cli::settings::Settings,
-        cluster::{
-            control::{ControlClient, MemberRequest, MemberResponse, ProtocolRange},
-            membership::report::{AutopilotReport, MemberHealth, Role},
-        },
-        consensus::{
-            peer::network::{
-                Dial, Network, Transport, TransportError, dial, http2_transport, was_never_accepted,
-            },
-            peer::resolver::CachingResolver,
-            raft::log_store::LogStore,
-        },
-        data_dir::{
-            identity::{DataDir, StoredIdentity},
-            storage::{StorageError, open_store},
-        },
-        format::{
-            decode,
-            entry::is_membership,
-            protocol::Formats,
-            types::{
-                Attempt, EntryOutcome as Applied, LogId, Member, Proposal, SnapshotMeta,
-                StoredMembership, TypeConfig,
-            },
-        },
-        node::change_stream::{ArchiveAndStandbyOptions, Upstream},
-        runtime::{resources::Resources, urls::parse_listen_urls as listen_urls},
-        startup::recover::rebuild::recovered_identity,
-        startup::running::{lifecycle::run, open, prepare_rejoin, without_ports},
-        startup::salvage::{Args as SalvageArgs, run as salvage},
-        telemetry::audit::AuditOptions,
+        cli::etcd_flags::{ETCD_FLAGS, EtcdFlag, ValuePolicy},
+        telemetry::catalog::METRICS,
     };
-
-    /// The tables from which the reference is generated.
-    pub mod reference {
-        pub use crate::{
-            api::{
-                REST_ERRORS,
-                errors::table::{ERRORS, ErrorInfo, ExecutionStatus},
-            },
-            cli::etcd_flags::{EtcdFlag, FLAGS as ETCD_FLAGS, ValuePolicy},
-            telemetry::catalog::METRICS,
-        };
-    }
-
-    /// The settings that flags describe.
-    pub fn settings(args: crate::cli::Args) -> Result<Settings, crate::cli::ConfigError> {
-        args.into_settings()
-    }
 }
 
 /// Runs a node until `shutdown` resolves, then transfers its leadership and stops it.
@@ -181,7 +155,7 @@ pub async fn run(
     let data_dir = settings.data_dir.clone();
     let wal_dir = settings.wal_dir.clone();
 
-    let result = running::lifecycle::run(settings, env, shutdown).await;
+    let result = run_node(settings, env, shutdown).await;
     // Gives the files that the node has created as root to the user who usually runs it.
     data_dir::owner::restore_ownership(&data_dir, wal_dir.as_deref());
     result

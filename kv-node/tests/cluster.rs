@@ -35,7 +35,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use bytes::Bytes;
 use kv_core::{Command, Put, Range};
-use kv_node::{AuthOptions, Bootstrap, Config, CorruptionChecks, Env, Policy, Running};
+use kv_node::{AuthOptions, Bootstrap, CorruptionChecks, Env, Policy, Running, Settings};
 use kv_process::internals::format_with_causes;
 use tokio::time::Instant;
 
@@ -52,9 +52,9 @@ const WRITES_TO_PURGE_LOG: usize = 400;
 
 /// Runs a node that must not create a cluster. Stops it once `/readyz` reports that one of its
 /// peers belongs to another cluster.
-async fn run_until_foreign_cluster_is_detected(machine: &Machine, config: Config) {
+async fn run_until_foreign_cluster_is_detected(machine: &Machine, settings: Settings) {
     let detected = wait_for_readyz_message("belongs to another cluster", &machine.client_address);
-    kv_node::run_node(config, Env::real(), detected)
+    kv_node::run_node(settings, Env::real(), detected)
         .await
         .unwrap();
 }
@@ -101,12 +101,13 @@ async fn writes_are_readable_on_all_nodes_and_survive_a_full_restart() {
 async fn discovered_nodes_bootstrap_one_cluster_and_admit_more() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 5);
-    let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
-    let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
+    let settings =
+        |i: usize| machines[i].settings(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
+    let mut nodes = futures::future::join_all((0..3).map(|i| start(settings(i)))).await;
     nodes[0].put("a", "1").await;
 
     for i in 3..5 {
-        nodes.push(start(config(i)).await);
+        nodes.push(start(settings(i)).await);
     }
     nodes[4].put_keys(200, "v").await;
     assert_eq!(nodes[3].get("a").await.unwrap(), "1");
@@ -147,7 +148,7 @@ async fn node_behind_the_purged_log_gets_a_snapshot() {
     })
     .await;
 
-    nodes.push(start(machines[2].config("n2", static_bootstrap(&machines))).await);
+    nodes.push(start(machines[2].settings("n2", static_bootstrap(&machines))).await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "v");
     wait_for_equal_hashes(&nodes).await;
     stop_all(nodes).await;
@@ -163,7 +164,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     // The log reaches back to the beginning, so it is enough to rebuild the store.
     nodes.pop().unwrap().stop().await;
     std::fs::remove_dir_all(machines[2].dir.join("store")).unwrap();
-    nodes.push(start(machines[2].config("n2", static_bootstrap(&machines))).await);
+    nodes.push(start(machines[2].settings("n2", static_bootstrap(&machines))).await);
     wait_for_equal_hashes(&nodes).await;
 
     // Once the log is purged, the store is rebuilt from a peer's snapshot.
@@ -174,7 +175,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     .await;
     nodes.pop().unwrap().stop().await;
     corrupt_sled_and_manifest(&machines[2].dir.join("store"));
-    nodes.push(start(machines[2].config("n2", static_bootstrap(&machines))).await);
+    nodes.push(start(machines[2].settings("n2", static_bootstrap(&machines))).await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "w");
     wait_for_equal_hashes(&nodes).await;
 
@@ -198,7 +199,7 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
     let bootstrap = || static_bootstrap(std::slice::from_ref(&machine));
-    let node = start(machine.config("n0", bootstrap())).await;
+    let node = start(machine.settings("n0", bootstrap())).await;
     node.put_keys(WRITES_TO_PURGE_LOG, "v").await;
     wait_until("the log is purged", || node.node.wal().purged().is_some()).await;
     node.stop().await;
@@ -206,8 +207,8 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     corrupt_sled_and_manifest(&machine.dir.join("store"));
     // The first failed start must not leave a state that the second one accepts.
     for _ in 0..2 {
-        let config = machine.config("n0", bootstrap());
-        let result = kv_node::run_node(config, Env::real(), std::future::pending()).await;
+        let settings = machine.settings("n0", bootstrap());
+        let result = kv_node::run_node(settings, Env::real(), std::future::pending()).await;
         let error = format_with_causes(&result.unwrap_err());
         assert!(error.contains("quorate snapshot restore"), "{error}");
     }
@@ -307,11 +308,11 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
     wiped_node.stop().await;
     std::fs::remove_dir_all(&machines[2].dir).unwrap();
 
-    let error = run_until_error(machines[2].config("n2", static_bootstrap(&machines))).await;
+    let error = run_until_error(machines[2].settings("n2", static_bootstrap(&machines))).await;
     assert!(error.contains("has already been bootstrapped"), "{error}");
 
     // With `--join`, the node can use the same directory to join as a new member.
-    nodes.push(start(machines[2].config("n2", dynamic_bootstrap(&machines, 3))).await);
+    nodes.push(start(machines[2].settings("n2", dynamic_bootstrap(&machines, 3))).await);
     assert_ne!(nodes[2].node.identity().member_id, old_id);
     stop_all(nodes).await;
 }
@@ -332,12 +333,12 @@ async fn extended_initial_cluster_does_not_create_a_second_cluster() {
 async fn extend_with_new_initial_cluster(first_bootstrap: impl Fn(&[Machine]) -> Bootstrap) {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
-    let first = start(machines[0].config("n0", first_bootstrap(&machines[..1]))).await;
+    let first = start(machines[0].settings("n0", first_bootstrap(&machines[..1]))).await;
     first.put("a", "1").await;
 
     let run = |i: usize| {
-        let config = machines[i].config(&format!("n{i}"), static_bootstrap(&machines));
-        run_until_foreign_cluster_is_detected(&machines[i], config)
+        let settings = machines[i].settings(&format!("n{i}"), static_bootstrap(&machines));
+        run_until_foreign_cluster_is_detected(&machines[i], settings)
     };
     tokio::join!(run(1), run(2));
 
@@ -354,10 +355,11 @@ async fn extend_with_new_initial_cluster(first_bootstrap: impl Fn(&[Machine]) ->
 async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
-    let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
+    let settings =
+        |i: usize| machines[i].settings(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
 
     let (shutdown_tx, shutdown_rx) = tokio::sync::oneshot::channel();
-    let node_task = tokio::spawn(kv_node::run_node(config(0), Env::real(), async {
+    let node_task = tokio::spawn(kv_node::run_node(settings(0), Env::real(), async {
         drop(shutdown_rx.await)
     }));
     wait_until("its identity is created", || {
@@ -372,7 +374,7 @@ async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     wait_until("its directory is free", || lock.try_lock().is_ok()).await;
     drop(lock);
 
-    let nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
+    let nodes = futures::future::join_all((0..3).map(|i| start(settings(i)))).await;
     nodes[0].put("a", "1").await;
     stop_all(nodes).await;
 }
@@ -383,10 +385,10 @@ async fn member_restarted_at_a_new_address_rejoins() {
     let mut machines: Vec<Machine> = (0..3)
         .map(|i| Machine::new(root.path(), &format!("n{i}")))
         .collect();
-    let config = |machines: &[Machine], i: usize| {
-        machines[i].config(&format!("n{i}"), dynamic_bootstrap(machines, 3))
+    let settings = |machines: &[Machine], i: usize| {
+        machines[i].settings(&format!("n{i}"), dynamic_bootstrap(machines, 3))
     };
-    let mut nodes = futures::future::join_all((0..3).map(|i| start(config(&machines, i)))).await;
+    let mut nodes = futures::future::join_all((0..3).map(|i| start(settings(&machines, i)))).await;
     nodes[0].put("a", "1").await;
 
     let follower = nodes
@@ -395,7 +397,7 @@ async fn member_restarted_at_a_new_address_rejoins() {
         .unwrap();
     nodes.remove(follower).stop().await;
     machines[follower].peer_address = free_address();
-    nodes.push(start(config(&machines, follower)).await);
+    nodes.push(start(settings(&machines, follower)).await);
 
     nodes[0].put("a", "2").await;
     wait_for_equal_hashes(&nodes).await;
@@ -411,7 +413,7 @@ async fn missing_log_is_not_replaced_by_an_empty_one() {
     test_node.stop().await;
 
     std::fs::remove_dir_all(machines[0].dir.join("wal")).unwrap();
-    let mut running = Running::open(machines[0].config("n0", static_bootstrap(&machines)))
+    let mut running = Running::open(machines[0].settings("n0", static_bootstrap(&machines)))
         .await
         .unwrap();
     let Err(error) = running.start(Env::real()).await else {
@@ -436,7 +438,7 @@ async fn a_stopped_node_has_unlocked_its_data_directory() {
     // A request from a peer that is still in progress would hold this service after the node stops.
     let _peer_service = test_node.running.peers();
     test_node.stop().await;
-    kv_node::internals::DataDir::open(&machines[0].dir).unwrap();
+    kv_node::DataDir::open(&machines[0].dir).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -459,7 +461,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
         token: "other".to_owned(),
         existing: false,
     };
-    start(foreign_machine.config("n2", bootstrap))
+    start(foreign_machine.settings("n2", bootstrap))
         .await
         .stop()
         .await;
@@ -467,7 +469,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
     foreign_machine.peer_address = machines[2].peer_address.clone();
     foreign_machine.client_address = machines[2].client_address.clone();
     // The node stays in the cluster that its data directory records.
-    let foreign_node = start(foreign_machine.config("n2", static_bootstrap(&machines))).await;
+    let foreign_node = start(foreign_machine.settings("n2", static_bootstrap(&machines))).await;
     assert_ne!(
         foreign_node.node.identity().cluster_id,
         nodes[0].node.identity().cluster_id
@@ -477,7 +479,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
     foreign_node.stop().await;
 
     // The data directory of another member is recognized by the name that it stores.
-    let error = run_until_error(machines[2].config("n1", static_bootstrap(&machines))).await;
+    let error = run_until_error(machines[2].settings("n1", static_bootstrap(&machines))).await;
     assert!(
         error.contains("belongs to member \"n2\", but --name says \"n1\""),
         "{error}"

@@ -1,4 +1,4 @@
-//! A node inside another program, started only through the published API.
+//! A node inside another program.
 
 use kv_node::{Env, Running, run_node};
 
@@ -7,12 +7,12 @@ use crate::common::{Launcher, wait_until_ready};
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_node_runs_with_open_and_start_or_with_run_node() {
     let launcher = Launcher::new(1);
-    let config = || launcher.args(0).config().unwrap();
+    let settings = || launcher.settings(0);
     let address = &launcher.machines[0].client_address;
     let url = format!("http://{address}/v1/kv/a");
 
     // The first way to run a node: open, start and stop it in separate steps.
-    let mut running = Running::open(config()).await.unwrap();
+    let mut running = Running::open(settings()).await.unwrap();
     let node = running.start(Env::real()).await.unwrap();
     wait_until_ready(address).await;
     let put = reqwest::Client::new().put(&url).body("kept").send().await;
@@ -26,6 +26,6 @@ async fn embedded_node_runs_with_open_and_start_or_with_run_node() {
         wait_until_ready(address).await;
         value = reqwest::get(&url).await.unwrap().text().await.unwrap();
     };
-    run_node(config(), Env::real(), read).await.unwrap();
+    run_node(settings(), Env::real(), read).await.unwrap();
     assert_eq!(value, "kept");
 }

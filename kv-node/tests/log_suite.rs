@@ -6,7 +6,7 @@
 use std::{io, sync::Arc};
 
 use futures::{Stream, TryStreamExt};
-use kv_node::internals::{Applied, LogId, LogStore, SnapshotMeta, StoredMembership, TypeConfig};
+use kv_node::{EntryOutcome, LogId, LogStore, SnapshotMeta, StoredMembership, TypeConfig};
 use kv_wal::{Options, Wal, sim::SimDisk};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageError,
@@ -58,7 +58,7 @@ impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
             if let Some(responder) = responder {
                 // This state machine executes no commands, so it has no outcome to report.
                 let outcome = None;
-                responder.send(Applied(outcome));
+                responder.send(EntryOutcome(outcome));
             }
         }
         Ok(())

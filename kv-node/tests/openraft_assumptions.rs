@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, stream};
-use kv_node::internals::{LogId, Member, Proposal, TypeConfig};
+use kv_node::{LogId, Member, Proposal, TypeConfig};
 use openraft::{
     Config, EntryPayload, Membership, OptionalSend, RaftLogReader,
     alias::{EntryOf, SnapshotOf, VoteOf},

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use axum::{Extension, Router, routing::get};
 use kv_core::{AuthCommand, Command, Permission, PermissionKind, PermissionRange, Secret};
 use kv_node::{
-    AuthOptions, Bootstrap, Config, Env, Listen, Running, Tls,
-    internals::{PortLimits, Security, listen_urls, serve},
+    AuthOptions, Bootstrap, Env, Listen, PortLimits, Running, Security, Settings, Tls,
+    parse_listen_urls, serve,
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
@@ -74,20 +74,20 @@ fn mutual_tls(ca: &TestCa, identity: &CertAndKey) -> Tls {
 }
 
 /// A node that serves only https, with its peer port at the address `peer`.
-fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls) -> Config {
+fn settings(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls) -> Settings {
     let machine = Machine::new(dir.path(), name);
     let client = format!("https://{}", machine.client_address);
     let peer = format!("https://{peer}");
     let flag_name_for_errors = "";
     let listen =
-        |url: &String| listen_urls(std::slice::from_ref(url), flag_name_for_errors).unwrap();
-    Config {
+        |url: &String| parse_listen_urls(std::slice::from_ref(url), flag_name_for_errors).unwrap();
+    Settings {
         listen_client: listen(&client),
         client_urls: vec![client],
         listen_peer: listen(&peer),
         peer_urls: vec![peer],
         tls,
-        ..machine.config(name, bootstrap)
+        ..machine.settings(name, bootstrap)
     }
 }
 
@@ -158,7 +158,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     let starting = peers.iter().enumerate().map(|(index, peer)| {
         let name = format!("n{index}");
         let identity = ca.issue(&name, CertificateOptions::default());
-        start(config(
+        start(settings(
             &dir,
             &name,
             peer,
@@ -249,10 +249,13 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
     };
     let metrics_address = free_address();
     let flag_name_for_errors = "";
-    let joiner_config = Config {
-        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], flag_name_for_errors)
-            .unwrap(),
-        ..config(
+    let joiner_settings = Settings {
+        listen_metrics: parse_listen_urls(
+            &[format!("http://{metrics_address}")],
+            flag_name_for_errors,
+        )
+        .unwrap(),
+        ..settings(
             &dir,
             "late",
             &free_address(),
@@ -261,7 +264,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         )
     };
 
-    let mut joiner = Running::open(joiner_config).await.unwrap();
+    let mut joiner = Running::open(joiner_settings).await.unwrap();
     tokio::select! {
         _ = joiner.start(Env::real()) => panic!("it does not wait"),
         () = wait_for_readyz_message("no member of a cluster answers", &metrics_address) => {}
@@ -297,9 +300,9 @@ async fn members_are_discovered_by_the_host_name_in_their_certificates() {
             join: peers.iter().map(|peer| format!("https://{peer}")).collect(),
             expect: Some(2),
         };
-        let mut config = config(&dir, &format!("n{index}"), peer, bootstrap, tls.clone());
-        config.listen_client = vec![Listen::from(free_address())];
-        start(config)
+        let mut settings = settings(&dir, &format!("n{index}"), peer, bootstrap, tls.clone());
+        settings.listen_client = vec![Listen::from(free_address())];
+        start(settings)
     });
     let nodes = timeout(TEST_TIMEOUT, futures::future::join_all(starting))
         .await
@@ -382,12 +385,12 @@ async fn certificate_common_name_identifies_the_user() {
         let dir = tempfile::tempdir().unwrap();
         let ca = TestCa::new(dir.path(), "ca");
         let identity = ca.issue("n", CertificateOptions::default());
-        let config = Config {
+        let settings = Settings {
             auth: AuthOptions {
                 client_certificates,
                 ..AuthOptions::default()
             },
-            ..config(
+            ..settings(
                 &dir,
                 "n",
                 &free_address(),
@@ -398,8 +401,8 @@ async fn certificate_common_name_identifies_the_user() {
                 mutual_tls(&ca, &identity),
             )
         };
-        let url = config.client_urls[0].clone();
-        let test_node = start(config).await;
+        let url = settings.client_urls[0].clone();
+        let test_node = start(settings).await;
 
         let client_for = |name: &'static str| {
             let options = CertificateOptions {

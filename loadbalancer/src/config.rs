@@ -1,7 +1,4 @@
 //! The settings of a balancer.
-//!
-//! New ones go into [`Settings`]. The other structs here are released, and users construct them, so
-//! they cannot grow.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -70,6 +67,18 @@ pub struct Redirect {
     pub https_port: u16,
 }
 
+/// The ports at which browsers reach the listeners, if port forwarding changes them. `None` stands
+/// for the port that the listener is bound to.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PublishedPorts {
+    /// The nodes' listener, and thus their console.
+    pub console: Option<u16>,
+    /// The web listener.
+    pub site: Option<u16>,
+    /// The stats listener.
+    pub stats: Option<u16>,
+}
+
 /// Everything that a balancer is started with.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -108,22 +117,8 @@ pub struct Settings {
     pub trusted_proxies: Vec<AddressRange>,
     /// Whether the web listener caches responses that allow it.
     pub has_cache: bool,
-    /// The settings that the released types lack.
-    pub newer: NewerSettings,
-}
-
-/// Settings that the released `Config` and `Options` lack. Programs that use those types get the
-/// defaults.
-#[derive(Debug, Clone, Default)]
-pub struct NewerSettings {
-    /// The port at which browsers reach the nodes' listener, and thus their console, if port
-    /// forwarding makes it differ from the listening port.
-    pub console_port: Option<u16>,
-    /// The port at which browsers reach the web listener, if port forwarding makes it differ from
-    /// the listening port.
-    pub site_port: Option<u16>,
-    /// The port at which browsers reach the stats listener, if it differs in the same way.
-    pub stats_page_port: Option<u16>,
+    /// The ports for the links on the stats page and in the console.
+    pub published_ports: PublishedPorts,
     /// How often each client can write on the web listener. `None`: without a limit.
     pub writes_per_minute: Option<NonZeroU32>,
     /// Maximum number of requests that one client can have in flight to the web apps. `None`: only
@@ -134,10 +129,9 @@ pub struct NewerSettings {
 }
 
 /// When a balancer takes a port from another one. Unless this is disabled, it also offers its own.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Handover {
     /// Never.
-    #[default]
     Disabled,
     /// If the other balancer is stopping.
     FromDraining,

@@ -24,7 +24,6 @@ mod cache;
 mod check;
 mod cluster;
 pub mod commands;
-mod compat;
 mod config;
 mod discovery;
 mod flags;
@@ -44,39 +43,23 @@ mod upstream;
 pub use backend::Kind;
 pub use balancer::{Balancer, StartError};
 pub use check::CheckTiming;
-pub use compat::{Config, run};
-pub use config::{ListenerLimits, PoolConfig, Redirect};
-pub use flags::args::Options;
+pub use config::{Handover, ListenerLimits, PoolConfig, PublishedPorts, Redirect, Settings};
+pub use flags::{args::Args, run};
 pub use request::client_info::{AddressRange, InvalidRange};
 pub use telemetry::access_log::{AccessLog, Format};
 // A directory of static files that are served below a path.
 pub use backend::health::{State, Thresholds};
 pub use response::files::Files;
 // The user as whom the balancer authenticates to the storage nodes.
-pub use upstream::login::Login;
-pub use upstream::resolve::Resolve;
-// The host and port of a backend.
 pub use flags::tls::TlsArgs;
 pub use stats::{BackendSnapshot, PoolSnapshot, Snapshot, Stats};
 pub use upstream::Limits;
+pub use upstream::login::Login;
+pub use upstream::resolve::Resolve;
 pub use upstream::seed::Seed;
 
-/// The command line of `quorate balancer`.
-pub mod cli {
-    pub use crate::compat::Flags;
-    pub use crate::flags::args::{Args, Options};
-    pub use crate::request::client_info::{AddressRange, InvalidRange};
-}
-
-/// For the program `quorate`, and for tests. Not part of the public interface.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::config::{Handover, NewerSettings, Settings};
-    pub use crate::flags::AllFlags;
-
-    /// The tables from which the reference is generated.
-    pub mod reference {
-        pub use crate::response::error::{ErrorRow, all_errors};
-        pub use crate::stats::prometheus::all_metrics;
-    }
+/// The tables from which the reference is generated.
+pub mod reference {
+    pub use crate::response::error::{ErrorRow, all_errors};
+    pub use crate::stats::prometheus::all_metrics;
 }

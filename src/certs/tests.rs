@@ -197,13 +197,10 @@ fn kubernetes_manifests_set_the_printed_flags() {
             NODE_FLAGS,
         ),
         (
-            loadbalancer::internals::AllFlags::augment_args(Command::new("balancer")),
+            loadbalancer::Args::augment_args(Command::new("balancer")),
             BALANCER_FLAGS,
         ),
-        (
-            webapp::internals::AllFlags::augment_args(Command::new("web")),
-            WEB_FLAGS,
-        ),
+        (webapp::Args::augment_args(Command::new("web")), WEB_FLAGS),
     ];
     let variable_of = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
 

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use kv_cli::internals::Cli;
+use kv_cli::Cli;
 use kv_node::cli::like_etcd;
 use quorate_harness::surface::{self, Entries};
 

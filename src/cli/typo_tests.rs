@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::{Command, error::ContextKind};
-use kv_cli::internals::with_safe_suggestions;
+use kv_cli::with_safe_suggestions;
 
 /// Commands and flags that change data or weaken safety. This list is deliberately separate from
 /// those of `with_safe_suggestions`, so that the test finds omissions in them.

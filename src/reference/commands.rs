@@ -12,7 +12,7 @@ A node also accepts `--config-file` and [etcd's other flags](etcd-flags.md). See
 [accepted forms of values](input.md).";
 
 pub(super) fn render_page(tree: &Command) -> String {
-    let mut client = kv_cli::internals::Cli::parser("quorate");
+    let mut client = kv_cli::Cli::parser("quorate");
     client.build();
     let client_flags: Vec<_> = documented_args(&client)
         .filter(|arg| arg.is_global_set())

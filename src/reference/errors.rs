@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_cli::internals::EXIT_CODES;
-use kv_node::internals::reference::{ERRORS, ErrorInfo, ExecutionStatus, REST_ERRORS};
-use loadbalancer::internals::reference::{ErrorRow, all_errors};
+use kv_cli::EXIT_CODES;
+use kv_node::reference::{ERRORS, ErrorInfo, ExecutionStatus, REST_ERRORS};
+use loadbalancer::reference::{ErrorRow, all_errors};
 
 use super::markdown::{inline_code, inline_text};
 use super::template::{self, TEMPLATE_DIR};

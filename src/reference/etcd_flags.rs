@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_node::internals::reference::{ETCD_FLAGS, ValuePolicy};
+use kv_node::reference::{ETCD_FLAGS, ValuePolicy};
 
 use super::markdown::{code_list, inline_text, table};
 use super::template;

@@ -9,9 +9,9 @@ use super::template;
 pub(super) fn render_page() -> String {
     template::render("metrics.md", |placeholder| {
         let metrics = match placeholder {
-            "table node" => kv_node::internals::reference::METRICS.to_vec(),
-            "table balancer" => loadbalancer::internals::reference::all_metrics(),
-            "table web" => webapp::internals::METRICS.to_vec(),
+            "table node" => kv_node::reference::METRICS.to_vec(),
+            "table balancer" => loadbalancer::reference::all_metrics(),
+            "table web" => webapp::METRICS.to_vec(),
             _ => return None,
         };
         Some(render_table(metrics))

@@ -1,6 +1,6 @@
 //! The pages of the reference that the code itself provides. Commands, flags, variables and the man
 //! pages come from clap's tree of commands. Errors, metrics and etcd's flags come from the tables
-//! that the crates export in their `internals` modules.
+//! that the crates export.
 //!
 //! These are tests, because no other crate can see the commands, and the program does not need the
 //! code. `scripts/reference` runs them.

@@ -81,6 +81,21 @@ pub struct Args {
     /// Credentials for the store.
     #[command(flatten)]
     pub login: LoginArgs,
+
+    /// Protect a site that anyone can reach: allow fewer names, reject words that mix
+    /// look-alike scripts, and hide the console and the metrics from visitors
+    #[arg(long, env = "QUORATE_PUBLIC", help_heading = "Public site")]
+    pub public: bool,
+
+    /// Close registration at this number of names; 0 closes it at once [default: one name per 16
+    /// KiB of the store's quota; with --public, at most 100000]
+    #[arg(
+        long,
+        env = "QUORATE_MAX_NAMES",
+        value_name = "N",
+        help_heading = "Public site"
+    )]
+    pub max_names: Option<u64>,
 }
 
 /// Why the web app does not start, or has stopped.
@@ -114,21 +129,10 @@ pub enum RunError {
 /// If a file, a password, an endpoint or the listening address cannot be used. An unreachable store
 /// is not an error: the page reports it until the store responds.
 pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), RunError>> {
-    Box::pin(serve(args, Protections::default(), shutdown))
+    Box::pin(serve(args, shutdown))
 }
 
-/// What a site that anyone can reach needs. The default is none of it.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Protections {
-    pub is_public: bool,
-    pub names_max: Option<u64>,
-}
-
-pub(crate) async fn serve(
-    args: Args,
-    protections: Protections,
-    shutdown: BoxFuture<'_, ()>,
-) -> Result<(), RunError> {
+async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> {
     let Args {
         listen,
         endpoints,
@@ -139,6 +143,8 @@ pub(crate) async fn serve(
         cert,
         key,
         login,
+        public: is_public,
+        max_names,
     } = args;
     let host = host_name.unwrap_or_else(system_host_name);
 
@@ -187,12 +193,15 @@ pub(crate) async fn serve(
             .clone()
             .watch_store(client.clone(), stop.clone().cancelled_owned()),
     );
-    let name_limit = start_name_limit(protections, &client, endpoints, &stop);
+    let name_limit = match max_names {
+        Some(names_max) => Arc::new(NameLimit::fixed(names_max)),
+        None => start_quota_limit(is_public, &client, endpoints, &stop),
+    };
     let registry = Registry::new(client);
     let app = App {
-        is_public: protections.is_public,
+        is_public,
         name_limit: Some(name_limit),
-        console_url: console.filter(|_| !protections.is_public),
+        console_url: console.filter(|_| !is_public),
         ..App::new(registry, name_feed, Arc::new(SystemClock), host)
     };
 
@@ -228,18 +237,14 @@ fn advertised_url(url: String, address: SocketAddr) -> String {
     }
 }
 
-/// Returns the limit on names. The default follows the store's quota until `stop` is cancelled.
-fn start_name_limit(
-    protections: Protections,
+/// Returns a limit on names that follows the store's quota until `stop` is cancelled.
+fn start_quota_limit(
+    is_public: bool,
     client: &Client,
     endpoints: Vec<String>,
     stop: &CancellationToken,
 ) -> Arc<NameLimit> {
-    if let Some(names_max) = protections.names_max {
-        return Arc::new(NameLimit::fixed(names_max));
-    }
-
-    let limit = Arc::new(NameLimit::share_of_quota(protections.is_public));
+    let limit = Arc::new(NameLimit::share_of_quota(is_public));
     let (task_limit, client, stop) = (Arc::clone(&limit), client.clone(), stop.clone());
     tokio::spawn(async move {
         stop.run_until_cancelled(task_limit.follow_quota(&client, &endpoints))

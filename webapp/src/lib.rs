@@ -58,12 +58,11 @@ mod app;
 mod assets;
 mod body;
 mod capacity;
-pub mod cli;
+mod cli;
 mod clock;
 mod cursor;
 mod events;
 mod first_page;
-mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod health;
@@ -84,16 +83,11 @@ mod visit;
 
 pub use app::App;
 pub use body::BODY_BYTES_MAX;
+pub use cli::{Args, RunError, run};
 pub use clock::Clock;
 pub use registry::Registry;
+pub use request_metrics::METRICS;
 pub use server::{BindError, Server};
 
 /// Prefix of the keys that hold one entry per name.
 pub const BY_NAME: &str = kv_names::internals::BY_NAME;
-
-/// For the program `quorate`. Not part of the public interface.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::flags::AllFlags;
-    pub use crate::request_metrics::METRICS;
-}

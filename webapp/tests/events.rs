@@ -17,7 +17,7 @@ const START_REVISION: i64 = 10;
 #[derive(Parser)]
 struct Command {
     #[command(flatten)]
-    args: webapp::cli::Args,
+    args: webapp::Args,
 }
 
 /// An app that watches its store, as `quorate web` does.
@@ -46,7 +46,7 @@ impl Site {
             &store.endpoint(),
         ];
         let args = Command::parse_from(flags).args;
-        tokio::spawn(webapp::cli::run(args, Box::pin(std::future::pending())));
+        tokio::spawn(webapp::run(args, Box::pin(std::future::pending())));
 
         // The app binds its port before it starts the watch.
         timeout(TIMEOUT, store.wait_for_watch())

@@ -35,7 +35,7 @@ use kv_client::{internals::ZERO_KEY, prefix_end};
 
 /// Commands about users.
 #[derive(Clone, Debug, Subcommand)]
-pub enum UserCommand {
+pub(crate) enum UserCommand {
     /// Add a user; prompts for the password unless it is passed as an argument
     Add {
         /// The name, or NAME:PASSWORD
@@ -95,7 +95,7 @@ pub enum UserCommand {
 
 /// Commands about roles.
 #[derive(Clone, Debug, Subcommand)]
-pub enum RoleCommand {
+pub(crate) enum RoleCommand {
     /// Add a role
     Add {
         /// The role
@@ -139,7 +139,7 @@ pub enum RoleCommand {
 
 /// The keys to which a permission applies.
 #[derive(Clone, Debug, clap::Args)]
-pub struct KeysArgs {
+pub(crate) struct KeysArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
@@ -167,7 +167,7 @@ impl KeysArgs {
 
 /// The access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Access {
+pub(crate) enum Access {
     /// Read access
     Read,
     /// Write access
@@ -179,7 +179,7 @@ pub enum Access {
 
 /// Commands about authentication.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum AuthCommand {
+pub(crate) enum AuthCommand {
     /// Enable authentication; the root user must exist and have the root role
     Enable,
     /// Disable authentication; all clients then have full access

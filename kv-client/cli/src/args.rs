@@ -1,10 +1,4 @@
 //! The command-line arguments of all commands.
-//!
-//! Types that the crate exports, such as [`PutArgs`] and [`crate::LeaseCommand`], are frozen once
-//! released. The `…Action` enums are internal, and can change. A new flag therefore goes into a
-//! separate field or `…Extra` struct, as in [`Action::Put`], and a new subcommand into an enum such
-//! as [`BenchAction`]. To change a released subcommand, define an internal enum for its group, such
-//! as [`EndpointAction`].
 
 use clap::{Parser, Subcommand};
 use kv_client::When;
@@ -12,23 +6,23 @@ use kv_client::When;
 use super::accounts::{AuthCommand, RoleCommand, UserCommand};
 use super::archive::ArchiveCommand;
 use super::autopilot::ClusterCommand;
-use super::bench::{self, BenchArgs, BenchCommand, KubeArgs, LockBenchArgs};
+use super::bench::BenchCommand;
 use super::check::CheckCommand;
 use super::edit::{EDIT_HELP, EditArgs};
 use super::endpoints::{EndpointArgs, HEALTH_HELP};
 use super::global::Global;
 use super::history::HistoryArgs;
-use super::key_args::{DelArgs, GetArgs, GetExtra, LsArgs, PutArgs, PutExtra, TxnArgs};
-use super::lease::LeaseAction;
+use super::key_args::{DelArgs, GetArgs, LsArgs, PutArgs, TxnArgs};
+use super::lease::LeaseCommand;
 use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
 use super::member_ref::MemberRef;
-use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction};
+use super::members::{AlarmCommand, DEFRAG_HELP, MemberCommand};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
 use super::names::NamesCommand;
 use super::quota::QuotaCommand;
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
-use super::snapshot::SnapshotAction;
+use super::snapshot::SnapshotCommand;
 use super::standby::StandbyCommand;
 use super::top::TopArgs;
 use super::watch::{WATCH_HELP, WatchArgs};
@@ -55,21 +49,10 @@ pub(crate) enum Action {
         after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error."
     )]
     #[command(mut_arg("rev", |rev| rev.visible_alias("at")))]
-    Get {
-        // `RevOrTime` lets `--rev` accept a time as well as a revision.
-        #[command(flatten)]
-        get: RevOrTime<GetArgs>,
-        #[command(flatten)]
-        extra: GetExtra,
-    },
+    Get(RevOrTime<GetArgs>),
     /// Write a key
     #[command(after_help = PUT_HELP, visible_alias = "set")]
-    Put {
-        #[command(flatten)]
-        args: PutArgs,
-        #[command(flatten)]
-        extra: PutExtra,
-    },
+    Put(PutArgs),
     /// Change a value in your editor
     #[command(after_help = EDIT_HELP)]
     Edit(EditArgs),
@@ -117,13 +100,13 @@ pub(crate) enum Action {
     Top(TopArgs),
     /// Check endpoints one by one
     #[command(subcommand)]
-    Endpoint(EndpointAction),
+    Endpoint(EndpointCommand),
     /// Follow changes to a key, or to a range of keys
     #[command(after_help = WATCH_HELP)]
     Watch(RevOrTime<WatchArgs>),
     /// Grant leases, keep them alive, and revoke them
     #[command(subcommand)]
-    Lease(LeaseAction),
+    Lease(LeaseCommand),
     /// Hold a lock, until interrupted or while a command runs
     #[command(after_help = LOCK_HELP)]
     Lock(LockArgs),
@@ -131,7 +114,7 @@ pub(crate) enum Action {
     Elect(ElectArgs),
     /// List, add, remove and change members
     #[command(subcommand)]
-    Member(MemberAction),
+    Member(MemberCommand),
     /// Show autopilot's state and decisions
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -177,7 +160,7 @@ pub(crate) enum Action {
     Repl,
     /// Save, check and restore backups
     #[command(subcommand)]
-    Snapshot(SnapshotAction),
+    Snapshot(SnapshotCommand),
     /// Migrate from a running etcd to a new cluster without stopping its clients
     #[command(after_help = MIGRATE_HELP)]
     Migrate(MigrateArgs),
@@ -185,7 +168,7 @@ pub(crate) enum Action {
     Recover(RecoverArgs),
     /// Measure throughput and latency
     #[command(subcommand)]
-    Bench(BenchAction),
+    Bench(BenchCommand),
     /// Print the version of this binary and the etcd API version
     Version,
     /// Print a completion script for a shell
@@ -205,7 +188,7 @@ pub(crate) enum Action {
 
 /// The subcommands of `endpoint`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub(crate) enum EndpointAction {
+pub(crate) enum EndpointCommand {
     /// Show the status of every endpoint
     Status(EndpointArgs),
     /// Check whether every endpoint can serve reads, and how long they take
@@ -222,36 +205,22 @@ pub(crate) enum EndpointAction {
     },
 }
 
-/// The subcommands of `bench`.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum BenchAction {
-    // The released subcommands, such as `put` and `range`.
-    #[command(flatten)]
-    Basic(BenchCommand),
-    /// Read random keys, and write each unless it has changed since the read; retry on conflict
-    #[command(after_help = bench::CLEANUP_HELP)]
-    Update(BenchArgs),
-    Lock(LockBenchArgs),
-    // Imitates the load of Kubernetes.
-    Kube(KubeArgs),
-}
-
-pub(crate) const STATUS_HELP: &str = "\
+const STATUS_HELP: &str = "\
 Any node knows the whole cluster, so one endpoint is enough, and it can be a balancer's. Without --check, the exit code is 5 if there is no leader, and 0 with any other finding. \
 With etcd, prints the status of each endpoint, as `endpoint status` does.";
 
-pub(crate) const TOP_HELP: &str = "\
+const TOP_HELP: &str = "\
 Keys: up and down select a member, L makes it the leader, P makes a learner a voter, D removes it, A adds a member, \
 U shows the top clients, F defragments all members, B saves a backup, C disarms alarms, Q quits.";
 
-pub(crate) const REPL_HELP: &str = "\
+const REPL_HELP: &str = "\
 Each line is a command without the program's name, quoted as in a shell; JSON needs no quotes around it. Flags of \
 repl apply to every line. Tab completes, the arrow keys browse the history, Ctrl-C interrupts the running command, and Ctrl-D, exit or quit \
 leaves the prompt. Lines with passwords, and those that begin with a space, are not saved in the history \
 ($XDG_STATE_HOME/quorate/history). Without a terminal, runs the lines of standard input; the exit code is that of \
 the last command that failed.";
 
-pub(crate) const PUT_HELP: &str = "\
+const PUT_HELP: &str = "\
 A VALUE that begins with '-' goes after '--', as in `kv-client put KEY -- -1`. \
 To store the contents of a file, use `kv-client put KEY < FILE`. Empty input is refused: to store an empty value, pass '' or --yes.
 
@@ -262,7 +231,7 @@ const DEL_HELP: &str = "\
 Prints the number of deleted keys. RANGE_END needs --range, because it could be the second word of a key that lacks \
 quotes. An empty KEY with --prefix or --from-key selects all keys, and needs --yes.";
 
-pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
+const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
 
   mod("key1") > "0"          compares: version, create, mod, value, lease; = != > <
 

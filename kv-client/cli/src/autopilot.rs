@@ -19,7 +19,7 @@ use kv_proto::internals::{PlannedChange, format_duration_ms, health_label};
 
 /// Commands about the cluster as a whole.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum ClusterCommand {
+pub(crate) enum ClusterCommand {
     /// Show the members' health, planned changes, and past decisions
     #[command(after_help = AUTOPILOT_HELP)]
     Autopilot,

@@ -20,7 +20,7 @@ use kv_client::prefix_end;
 
 /// Kinds of checks.
 #[derive(Clone, Debug, Subcommand)]
-pub enum CheckCommand {
+pub(crate) enum CheckCommand {
     /// Write at a steady rate for a minute, and evaluate the result
     #[command(after_help = PERF_HELP)]
     Perf(PerfArgs),
@@ -33,7 +33,7 @@ with the prefix beforehand; they are deleted afterwards.";
 
 /// Arguments of `check perf`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct PerfArgs {
+pub(crate) struct PerfArgs {
     /// Writes per second: s is 150 from 50 clients, m 1000 from 200, l 8000 from 500, xl 15000 from
     /// 1000
     #[arg(long, default_value = "s")]
@@ -54,7 +54,7 @@ pub struct PerfArgs {
 
 /// A load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LoadSize {
+pub(crate) enum LoadSize {
     /// Small
     #[value(name = "s", alias = "small")]
     Small,

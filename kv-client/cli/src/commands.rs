@@ -1,6 +1,4 @@
 //! The commands for keys: each sends a request and prints the response in the selected format.
-//!
-//! `GetExtra` has the flags of `get` that were added after `GetArgs` was released.
 
 use std::io::{IsTerminal, Write};
 
@@ -17,7 +15,7 @@ use super::{
     global::{Global, WriteOut},
     hint_command::HintCommandBuilder,
     json,
-    key_args::{Consistency, DelArgs, GetArgs, GetExtra, RangeArgs, TxnArgs},
+    key_args::{Consistency, DelArgs, GetArgs, TxnArgs},
     lines,
     output::{self, RangeView, print},
     permissions::RequiredPermissions,
@@ -91,22 +89,19 @@ impl Session {
     }
 
     /// Reads the keys that `get` selects. With `--decode`, Kubernetes objects are replaced by text.
-    pub(super) async fn read_range(
-        &self,
-        range: &RangeArgs,
-        extra: GetExtra,
-    ) -> Result<RangeResponse, Failure> {
-        let request = extra.revisions.apply_filters(range.request());
+    pub(super) async fn read_range(&self, args: &GetArgs) -> Result<RangeResponse, Failure> {
+        let range = &args.range;
+        let request = args.revisions.apply_filters(range.request());
         let request = request.map_err(|reason| Failure::usage(reason, "swap them, or omit one"))?;
 
-        let response = if extra.stream {
+        let response = if args.stream {
             range_streamed(&self.client, request).await
         } else {
             self.client.range(request).await
         };
         let mut response = response.map_err(|error| read_failure(error, range.consistency))?;
 
-        if extra.decode {
+        if args.decode {
             for kv in &mut response.kvs {
                 if let Some(lines) = kv_values::internals::render_kubernetes_object(&kv.value) {
                     kv.value = lines.trim_end().to_owned().into();
@@ -117,11 +112,11 @@ impl Session {
     }
 
     /// Rejects output formats that cannot show a bare value.
-    fn check_value_format(&self, args: &GetArgs, extra: GetExtra) -> Result<(), Failure> {
+    fn check_value_format(&self, args: &GetArgs) -> Result<(), Failure> {
         let is_simple = matches!(self.write_out, None | Some(WriteOut::Simple));
         let message = if args.print_value_only && !is_simple {
             "--print-value-only works only with -w simple"
-        } else if extra.raw && (!is_simple || self.global.hex) {
+        } else if args.raw && (!is_simple || self.global.hex) {
             "--raw works only with -w simple, and without --hex"
         } else {
             return Ok(());
@@ -129,12 +124,12 @@ impl Session {
         Err(Failure::usage(message, "omit one of them"))
     }
 
-    pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> CommandResult {
+    pub(super) async fn get(&self, args: &GetArgs) -> CommandResult {
         let range = &args.range;
         let notation = self.global.notation();
-        self.check_value_format(args, extra)?;
+        self.check_value_format(args)?;
 
-        let response = self.read_range(range, extra).await?;
+        let response = self.read_range(args).await?;
         // A second argument may be a typing error, so point out that it ends a range.
         print_range_note(&range.key, range.range_end.as_ref());
         let view = RangeView {
@@ -144,11 +139,11 @@ impl Session {
 
         // A terminal would act on the control characters in a value.
         let can_print_raw = !self.global.hex && !std::io::stdout().is_terminal();
-        if extra.raw && can_print_raw {
+        if args.raw && can_print_raw {
             response.kvs.iter().try_for_each(|kv| print(&kv.value))?;
         } else if args.print_value_only && can_print_raw {
             print(output::raw_values(&response))?;
-        } else if args.print_value_only || extra.raw {
+        } else if args.print_value_only || args.raw {
             print(output::readable_values(&response, notation))?;
         } else {
             let formats = OutputFormats::new(

@@ -23,7 +23,7 @@ use kv_client::{Config, Error};
 
 /// The endpoints to ask.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct EndpointArgs {
+pub(crate) struct EndpointArgs {
     /// Use every member of the cluster instead of --endpoints
     #[arg(long)]
     pub cluster: bool,

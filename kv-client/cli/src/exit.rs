@@ -13,7 +13,6 @@ macro_rules! exit_codes {
     ($($(#[doc = $meaning:literal])+ $variant:ident = $code:literal,)*) => {
         /// How a command ended. The numbers are part of the interface.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Exit {
             $(#[doc = concat!(" ", $code, ":")] $(#[doc = $meaning])+ $variant,)*
             /// The exit code of the command that `lock` ran, or the result of `status --check`.

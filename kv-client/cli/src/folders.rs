@@ -10,7 +10,7 @@ use kv_process::errln;
 use crate::{
     commands::{CommandResult, Session},
     exit::Exit,
-    key_args::{GetExtra, LsArgs},
+    key_args::LsArgs,
     output::print,
 };
 
@@ -27,13 +27,12 @@ enum ListingLine<'a> {
 
 impl Session {
     pub(super) async fn ls(&self, args: &LsArgs) -> CommandResult {
-        // `ls` is a `get` without any of the additional flags in `GetExtra`.
         let get = args.to_get_args();
         if self.write_out.is_some() || !std::io::stdout().is_terminal() {
-            return self.get(&get, GetExtra::NONE).await;
+            return self.get(&get).await;
         }
 
-        let response = self.read_range(&get.range, GetExtra::NONE).await?;
+        let response = self.read_range(&get).await?;
         let keys: Vec<&[u8]> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
         let lines = summarize(&keys);
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod output_alias;
 
-use std::ops::Deref;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -16,25 +15,79 @@ use super::values::parse_duration;
 use kv_client::internals::{Options, PasswordFile, client_with_options, set_password_file};
 use kv_client::{Client, Config, Credentials, Error};
 
-/// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
+/// Global flags, allowed before and after the command's name.
 #[derive(Clone, Debug, clap::Args)]
-// `output_alias::add` adds `-o` and `--output` as aliases of `--write-out`.
-#[command(mut_args = output_alias::add)]
+#[command(next_help_heading = "Connection and output")]
 pub struct Global {
-    // The flags whose struct is part of the published Rust API.
+    /// Servers
+    #[arg(
+        long_help = "Servers, each HOST:PORT, http://HOST:PORT or https://HOST:PORT; the others are \
+        tried if the first one fails"
+    )]
+    #[arg(
+        long,
+        global = true,
+        value_delimiter = ',',
+        value_name = "HOST:PORT,..."
+    )]
+    #[arg(env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
+    pub(crate) endpoints: Vec<String>,
+    /// Timeout for connecting
+    #[arg(long_help = "Timeout for opening a connection")]
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
+    #[arg(env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s")]
+    pub(crate) dial_timeout: Duration,
+    /// Timeout of a request
+    #[arg(long_help = "Timeout of a request, including retries")]
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
+    #[arg(env = "ETCDCTL_COMMAND_TIMEOUT", default_value = "5s")]
+    pub(crate) command_timeout: Duration,
+    /// User to log in as
+    #[arg(long_help = "User to authenticate as; prompts for the password if it is missing")]
+    #[arg(
+        id = "as_user",
+        long = "user",
+        global = true,
+        value_name = "NAME[:PASSWORD]"
+    )]
+    #[arg(env = "ETCDCTL_USER", hide_env_values = true)]
+    pub(crate) user: Option<String>,
+    /// Password of --user
+    #[arg(
+        id = "as_password",
+        long = "password",
+        global = true,
+        value_name = "PASSWORD"
+    )]
+    #[arg(env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) password: Option<String>,
+    /// simple, table, json, fields or protobuf
+    #[arg(
+        long_help = "Output format [default: simple; table for status, member list, cluster, \
+        snapshot and bench]"
+    )]
+    #[arg(
+        short = 'w',
+        long,
+        global = true,
+        value_name = "FORMAT",
+        env = "ETCDCTL_WRITE_OUT"
+    )]
+    #[arg(visible_short_alias = output_alias::SHORT_ALIAS, visible_alias = output_alias::LONG_ALIAS)]
+    pub write_out: Option<WriteOut>,
+    /// TLS settings.
     #[command(flatten)]
-    pub(crate) released: GlobalArgs,
+    pub(crate) tls: TlsArgs,
     /// Print keys, values and IDs in hexadecimal
     #[arg(
         long_help = r"Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does"
     )]
     #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_HEX")]
-    #[arg(help_heading = "Connection and output")]
     pub(crate) hex: bool,
     /// Log connections to standard error
     #[arg(long_help = "Log connections and their frames to standard error")]
     #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_DEBUG")]
-    #[arg(help_heading = "Connection and output")]
     pub(crate) debug: bool,
     #[command(flatten)]
     pub(crate) transport: TransportArgs,
@@ -43,23 +96,21 @@ pub struct Global {
     pub(crate) is_password_from_file: bool,
 }
 
-/// Lets commands read a flag without knowing which of the two structs holds it.
-impl Deref for Global {
-    type Target = GlobalArgs;
-
-    fn deref(&self) -> &GlobalArgs {
-        &self.released
-    }
-}
-
 impl Global {
     /// The configuration of the client. As in etcdctl, a token replaces the user.
     pub(crate) fn config(&self) -> Config {
-        let mut config = self.released.config();
-        if self.transport.has_token() {
-            config.credentials = None;
+        Config {
+            endpoints: self.endpoints.clone(),
+            dial_timeout: self.dial_timeout,
+            request_timeout: self.command_timeout,
+            credentials: self.credentials().filter(|_| !self.transport.has_token()),
+            tls: self.tls.config(),
         }
-        config
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
+        let user = self.user.as_ref()?;
+        Some(Credentials::new(user, self.password.as_deref()))
     }
 
     /// A client with this configuration, and with the transport flags, which `Config` cannot hold.
@@ -102,108 +153,25 @@ impl Global {
 
     /// Completes the flags: resolves the endpoints, and obtains a missing password.
     pub(crate) async fn resolve(&mut self) -> Result<(), Failure> {
-        self.released.endpoints = self.transport.resolve_endpoints(&self.endpoints).await?;
+        self.endpoints = self.transport.resolve_endpoints(&self.endpoints).await?;
         self.resolve_password()
     }
 
     /// Reads the password file or prompts for the password, if there is a user without one.
     /// `--user NAME:PASSWORD` includes it, and a token makes it unnecessary.
-    pub(crate) fn resolve_password(&mut self) -> Result<(), Failure> {
+    fn resolve_password(&mut self) -> Result<(), Failure> {
         if let Some(user) = &self.user
             && self.password.is_none()
             && !user.contains(':')
             && !self.transport.has_token()
         {
-            self.released.password = Some(match &self.transport.password_file {
+            self.password = Some(match &self.transport.password_file {
                 Some(file) => password::read_file(file)?,
                 None => password::prompt_for_login(&format!("Password of {user}: "))?,
             });
             self.is_password_from_file = self.transport.password_file.is_some();
         }
         Ok(())
-    }
-}
-
-/// Global flags, allowed before and after the command's name.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Connection and output")]
-pub struct GlobalArgs {
-    /// Servers
-    #[arg(
-        long_help = "Servers, each HOST:PORT, http://HOST:PORT or https://HOST:PORT; the others are \
-        tried if the first one fails"
-    )]
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        value_name = "HOST:PORT,..."
-    )]
-    #[arg(env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
-    pub endpoints: Vec<String>,
-    /// Timeout for connecting
-    #[arg(long_help = "Timeout for opening a connection")]
-    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
-    #[arg(env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s")]
-    pub dial_timeout: Duration,
-    /// Timeout of a request
-    #[arg(long_help = "Timeout of a request, including retries")]
-    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
-    #[arg(env = "ETCDCTL_COMMAND_TIMEOUT", default_value = "5s")]
-    pub command_timeout: Duration,
-    /// User to log in as
-    #[arg(long_help = "User to authenticate as; prompts for the password if it is missing")]
-    #[arg(
-        id = "as_user",
-        long = "user",
-        global = true,
-        value_name = "NAME[:PASSWORD]"
-    )]
-    #[arg(env = "ETCDCTL_USER", hide_env_values = true)]
-    pub user: Option<String>,
-    /// Password of --user
-    #[arg(
-        id = "as_password",
-        long = "password",
-        global = true,
-        value_name = "PASSWORD"
-    )]
-    #[arg(env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    #[arg(allow_hyphen_values = true)]
-    pub password: Option<String>,
-    /// simple, table, json, fields or protobuf
-    #[arg(
-        long_help = "Output format [default: simple; table for status, member list, cluster, \
-        snapshot and bench]"
-    )]
-    #[arg(
-        short = 'w',
-        long,
-        global = true,
-        value_name = "FORMAT",
-        env = "ETCDCTL_WRITE_OUT"
-    )]
-    pub write_out: Option<WriteOut>,
-    /// TLS settings.
-    #[command(flatten)]
-    pub tls: TlsArgs,
-}
-
-impl GlobalArgs {
-    /// The configuration of the client.
-    pub fn config(&self) -> Config {
-        Config {
-            endpoints: self.endpoints.clone(),
-            dial_timeout: self.dial_timeout,
-            request_timeout: self.command_timeout,
-            credentials: self.credentials(),
-            tls: self.tls.config(),
-        }
-    }
-
-    fn credentials(&self) -> Option<Credentials> {
-        let user = self.user.as_ref()?;
-        Some(Credentials::new(user, self.password.as_deref()))
     }
 }
 

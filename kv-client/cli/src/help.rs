@@ -77,27 +77,22 @@ fn replace_program_name(text: &str, program: &str) -> String {
 }
 
 impl Cli {
-    /// Builds the parser, with `program` as the name in its help texts.
+    /// Builds the parser, with `program` as the name in its help texts. As with etcdctl, empty
+    /// environment variables are ignored.
     #[must_use]
     pub fn parser(program: &str) -> Command {
-        let parser = with_name_and_help(Cli::command(), program);
+        let parser = without_empty_variables(Cli::command())
+            .name(program.to_owned())
+            .bin_name(program.to_owned())
+            .after_help(after_help())
+            .after_long_help(after_long_help(program))
+            .mut_subcommands(|command| with_help_footer(command, program));
         if program == ETCDCTL {
             // etcdctl does not accept `-o` and `--output` for `--write-out`.
             return parser.mut_args(output_alias::remove);
         }
         parser
     }
-}
-
-/// Gives a parser a program's name, and the full help for every command. As with etcdctl, empty
-/// environment variables are ignored.
-pub(super) fn with_name_and_help(parser: Command, program: &str) -> Command {
-    without_empty_variables(parser)
-        .name(program.to_owned())
-        .bin_name(program.to_owned())
-        .after_help(after_help())
-        .after_long_help(after_long_help(program))
-        .mut_subcommands(|command| with_help_footer(command, program))
 }
 
 /// Makes `command` treat empty environment variables as missing, because Docker Compose passes an

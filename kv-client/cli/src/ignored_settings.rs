@@ -5,11 +5,7 @@ use clap::{ArgMatches, Command, error::ErrorKind};
 use kv_process::settings::{is_given, refuse_misspelled, similar_variable, variable_names};
 
 use crate::{
-    archive::ArchiveCommand,
-    args::Action,
-    exit::Failure,
-    global::Global,
-    snapshot::{SnapshotAction, SnapshotCommand},
+    archive::ArchiveCommand, args::Action, exit::Failure, global::Global, snapshot::SnapshotCommand,
 };
 
 /// The web app's variable, which is easily taken for the client's.
@@ -19,7 +15,7 @@ const WEB_ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 pub(crate) fn uses_endpoints(command: Option<&Action>) -> bool {
     match command {
         Some(Action::Snapshot(command)) => {
-            matches!(command, SnapshotAction::Basic(SnapshotCommand::Save { .. }))
+            matches!(command, SnapshotCommand::Save { .. })
         }
         Some(
             Action::Version

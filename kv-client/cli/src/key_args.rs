@@ -14,18 +14,13 @@ pub(crate) const ABSENT_REVISION: i64 = 0;
 
 /// Arguments of `get`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct GetArgs {
+pub(crate) struct GetArgs {
     /// The keys to read.
     #[command(flatten)]
-    pub range: RangeArgs,
+    pub(crate) range: RangeArgs,
     /// Print only values, each followed by a newline
     #[arg(long, conflicts_with_all = ["keys_only", "count_only"])]
-    pub print_value_only: bool,
-}
-
-/// The arguments of `get` that the released [`GetArgs`] lack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
-pub(crate) struct GetExtra {
+    pub(crate) print_value_only: bool,
     /// Print the exact bytes of one value, without a final newline
     #[arg(long, conflicts_with_all = ["range_end", "prefix", "from_key"])]
     #[arg(conflicts_with_all = ["keys_only", "count_only", "print_value_only", "decode"])]
@@ -40,23 +35,8 @@ pub(crate) struct GetExtra {
     pub(crate) revisions: RevisionArgs,
 }
 
-impl GetExtra {
-    /// The value when none of these flags is given.
-    pub(crate) const NONE: GetExtra = GetExtra {
-        raw: false,
-        decode: false,
-        stream: false,
-        revisions: RevisionArgs {
-            min_mod_rev: 0,
-            max_mod_rev: 0,
-            min_create_rev: 0,
-            max_create_rev: 0,
-        },
-    };
-}
-
 /// Filters of a read. 0 means none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct RevisionArgs {
     /// Only keys that were last changed at this revision or later
     #[arg(
@@ -98,10 +78,10 @@ pub(crate) struct RevisionArgs {
 
 /// Arguments of `ls`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct LsArgs {
+pub(crate) struct LsArgs {
     /// Only keys that begin with this
     #[arg(value_parser = bytes_parser(), default_value = "")]
-    pub prefix: Bytes,
+    pub(crate) prefix: Bytes,
 }
 
 impl LsArgs {
@@ -122,51 +102,55 @@ impl LsArgs {
                 consistency: Consistency::Linearizable,
             },
             print_value_only: false,
+            raw: false,
+            decode: false,
+            stream: false,
+            revisions: RevisionArgs::default(),
         }
     }
 }
 
 /// The keys to read, and how.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RangeArgs {
+pub(crate) struct RangeArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
-    pub range_end: Option<Bytes>,
+    pub(crate) range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]
-    pub prefix: bool,
+    pub(crate) prefix: bool,
     /// KEY and all keys after it
     #[arg(long)]
-    pub from_key: bool,
+    pub(crate) from_key: bool,
     /// Return at most this many keys; 0 for all
     #[arg(long, default_value_t = 0, value_parser = parse_non_negative, allow_negative_numbers = true)]
-    pub limit: i64,
+    pub(crate) limit: i64,
     /// Read the state at this revision; 0 for the current one
     #[arg(long, default_value_t = 0, value_parser = parse_non_negative, allow_negative_numbers = true)]
-    pub rev: i64,
+    pub(crate) rev: i64,
     /// Order of the keys [default: ASCEND]
     #[arg(long, ignore_case = true)]
-    pub order: Option<Order>,
+    pub(crate) order: Option<Order>,
     /// Field to sort by
     #[arg(long, ignore_case = true)]
-    pub sort_by: Option<SortBy>,
+    pub(crate) sort_by: Option<SortBy>,
     /// Return keys without their values
     #[arg(long, conflicts_with = "count_only")]
-    pub keys_only: bool,
+    pub(crate) keys_only: bool,
     /// Return only the number of keys
     #[arg(long)]
-    pub count_only: bool,
+    pub(crate) count_only: bool,
     /// l reads the latest state; s may be stale, but needs no quorum
     #[arg(long, default_value = "l")]
-    pub consistency: Consistency,
+    pub(crate) consistency: Consistency,
 }
 
 /// Order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Order {
+pub(crate) enum Order {
     /// Smallest first
     #[value(name = "ASCEND")]
     Ascend,
@@ -177,7 +161,7 @@ pub enum Order {
 
 /// The field by which results are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum SortBy {
+pub(crate) enum SortBy {
     /// Revision of creation
     #[value(name = "CREATE")]
     Create,
@@ -197,7 +181,7 @@ pub enum SortBy {
 
 /// The guarantee of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Consistency {
+pub(crate) enum Consistency {
     /// Includes every write that was acknowledged before
     #[value(name = "l", alias = "linearizable")]
     Linearizable,
@@ -206,32 +190,34 @@ pub enum Consistency {
     Serializable,
 }
 
-/// Arguments of `put`.
+/// The key to write, and how. A `put` in a transaction has only these arguments.
 #[derive(Clone, Debug, clap::Args)]
-pub struct PutArgs {
+pub(crate) struct WriteArgs {
     /// The key
     #[arg(value_parser = bytes_parser())]
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The value; if it is missing, it is read from standard input
     #[arg(value_parser = bytes_parser(), conflicts_with = "ignore_value", allow_negative_numbers = true)]
-    pub value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
     /// Also print the previous value
     #[arg(long)]
-    pub prev_kv: bool,
+    pub(crate) prev_kv: bool,
     /// Keep the current value (to change only the lease)
     #[arg(long)]
-    pub ignore_value: bool,
+    pub(crate) ignore_value: bool,
     /// Attach the key to this lease (hexadecimal)
     #[arg(long, default_value = "0", value_name = "ID", value_parser = parse_lease)]
-    pub lease: i64,
+    pub(crate) lease: i64,
     /// Keep the current lease
     #[arg(long, conflicts_with = "lease")]
-    pub ignore_lease: bool,
+    pub(crate) ignore_lease: bool,
 }
 
-/// The arguments of `put` that the released [`PutArgs`] lack.
+/// Arguments of `put`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct PutExtra {
+pub(crate) struct PutArgs {
+    #[command(flatten)]
+    pub(crate) write: WriteArgs,
     /// Delete the key after this time, such as 30s, with a new lease
     #[arg(id = "ttl", long, value_name = "TIME", value_parser = parse_ttl)]
     #[arg(conflicts_with_all = ["lease", "ignore_lease"])]
@@ -250,7 +236,7 @@ pub(crate) struct PutExtra {
     pub(crate) yes: bool,
 }
 
-impl PutExtra {
+impl PutArgs {
     /// The revision that the key must have, if the put is conditional.
     pub(crate) fn expected_revision(&self) -> Option<i64> {
         self.if_revision
@@ -260,31 +246,31 @@ impl PutExtra {
 
 /// Arguments of `del`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct DelArgs {
+pub(crate) struct DelArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
-    pub range_end: Option<Bytes>,
+    pub(crate) range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]
-    pub prefix: bool,
+    pub(crate) prefix: bool,
     /// KEY and all keys after it
     #[arg(long)]
-    pub from_key: bool,
+    pub(crate) from_key: bool,
     /// Also print the deleted keys and values
     #[arg(long)]
-    pub prev_kv: bool,
+    pub(crate) prev_kv: bool,
     /// Confirms a range, or all keys.
     #[command(flatten)]
-    pub scope: ScopeFlags,
+    pub(crate) scope: ScopeFlags,
 }
 
 /// Arguments of `txn`.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct TxnArgs {
+pub(crate) struct TxnArgs {
     /// Prompt for each part, even if standard input is not a terminal
     #[arg(short, long)]
-    pub interactive: bool,
+    pub(crate) interactive: bool,
 }

@@ -26,8 +26,8 @@ use kv_client::{Error, LeaseLoss};
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Commands about leases.
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub enum LeaseCommand {
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum LeaseCommand {
     /// Grant a lease
     Grant {
         /// Seconds until it expires unless it is renewed; the server may extend it
@@ -72,14 +72,6 @@ pub enum LeaseCommand {
         #[arg(long)]
         once: bool,
     },
-}
-
-/// The subcommands of `lease`.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum LeaseAction {
-    // The subcommands of the public `LeaseCommand`, which cannot gain variants.
-    #[command(flatten)]
-    Basic(LeaseCommand),
     /// Revoke unused leases in bulk, after a preview
     #[command(after_help = PRUNE_HELP)]
     Prune(prune::LeasePruneArgs),
@@ -114,10 +106,11 @@ fn lease_not_found(id: i64) -> Failure {
 }
 
 impl Session {
-    pub(super) async fn run_lease_command(&self, command: LeaseCommand) -> CommandResult {
-        let (id, outcome) = match command {
+    pub(super) async fn run_lease_command(&self, command: &LeaseCommand) -> CommandResult {
+        let (id, outcome) = match *command {
             LeaseCommand::Grant { ttl_s, id } => return self.lease_grant(ttl_s, id).await,
             LeaseCommand::List => return self.lease_list().await,
+            LeaseCommand::Prune(ref args) => return self.lease_prune(args).await,
             LeaseCommand::Revoke { id } => (id, self.lease_revoke(id).await),
             LeaseCommand::TimeToLive { id, keys } => (id, self.lease_time_to_live(id, keys).await),
             LeaseCommand::KeepAlive { id, once } => (id, self.lease_keep_alive(id, once).await),

@@ -29,7 +29,7 @@ it has ended.";
 
 /// Arguments of `lock`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct LockArgs {
+pub(crate) struct LockArgs {
     /// The name of the lock
     #[arg(value_parser = bytes_parser())]
     pub name: Bytes,
@@ -43,7 +43,7 @@ pub struct LockArgs {
 
 /// Arguments of `elect`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct ElectArgs {
+pub(crate) struct ElectArgs {
     /// The name of the election
     #[arg(value_parser = bytes_parser())]
     pub name: Bytes,

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use kv_cli::internals::Cli;
+use kv_cli::Cli;
 use kv_process::errln;
 
 fn main() -> ExitCode {

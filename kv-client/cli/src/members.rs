@@ -1,6 +1,6 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use clap::Subcommand;
 use kv_process::{
     errln,
     internals::{EscapeControls, parse_id, shell_quote, trim_and_unquote},
@@ -38,17 +38,18 @@ Exit code 1 if only some members were defragmented, and 7 if one has not finishe
 /// distributes requests in turn, but requests of other clients come in between.
 const BALANCER_DETECTION_REQUESTS: usize = 8;
 
-/// Stands in for the ID in a [`MemberCommand`] until the member's name has been resolved.
-const PLACEHOLDER_ID: u64 = 0;
-
 /// The characters that end a name in `ETCD_INITIAL_CLUSTER`.
 const NAME_DELIMITERS: [char; 2] = [',', '='];
 
 /// Commands about members.
 #[derive(Clone, Debug, Subcommand)]
-pub enum MemberCommand {
+pub(crate) enum MemberCommand {
     /// List the members
-    List,
+    List {
+        /// l reads the latest list; s may be stale, but needs no quorum
+        #[arg(long, default_value = "l")]
+        consistency: Consistency,
+    },
     /// Add a member; start it afterwards
     Add {
         /// Name of the member
@@ -62,115 +63,30 @@ pub enum MemberCommand {
     },
     /// Remove a member
     Remove {
-        /// ID of the member (hexadecimal)
-        #[arg(value_parser = parse_member)]
-        id: u64,
+        /// Name or hexadecimal ID of the member
+        #[arg(value_parser = MemberRef::parse)]
+        member: MemberRef,
     },
     /// Change the URLs at which the other members reach a member
     Update {
-        /// ID of the member (hexadecimal)
-        #[arg(value_parser = parse_member)]
-        id: u64,
+        /// Name or hexadecimal ID of the member
+        #[arg(value_parser = MemberRef::parse)]
+        member: MemberRef,
         /// The new URLs
         #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
         peer_urls: Vec<String>,
     },
     /// Make a learner a voting member
     Promote {
-        /// ID of the member (hexadecimal)
-        #[arg(value_parser = parse_member)]
-        id: u64,
+        /// Name or hexadecimal ID of the member
+        #[arg(value_parser = MemberRef::parse)]
+        member: MemberRef,
     },
-}
-
-/// Extends the public [`MemberCommand`], which cannot change, with member names as arguments and
-/// with `member list --consistency`.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberAction {
-    pub(crate) command: MemberCommand,
-    /// The member, if it was selected by name. The ID in `command` is then [`PLACEHOLDER_ID`].
-    pub(crate) name: Option<String>,
-    pub(crate) consistency: Consistency,
-}
-
-#[derive(Args)]
-struct ListArgs {
-    /// l reads the latest list; s may be stale, but needs no quorum
-    #[arg(long, default_value = "l")]
-    consistency: Consistency,
-}
-
-impl Subcommand for MemberAction {
-    fn augment_subcommands(command: Command) -> Command {
-        MemberCommand::augment_subcommands(command).mut_subcommands(with_added_args)
-    }
-
-    fn augment_subcommands_for_update(command: Command) -> Command {
-        MemberCommand::augment_subcommands_for_update(command).mut_subcommands(with_added_args)
-    }
-
-    fn has_subcommand(name: &str) -> bool {
-        MemberCommand::has_subcommand(name)
-    }
-}
-
-/// Adds `--consistency` to `list`, and lets the commands that take an ID also take a name.
-fn with_added_args(command: Command) -> Command {
-    match command.get_name() {
-        "list" => ListArgs::augment_args(command),
-        "remove" | "update" | "promote" => command.mut_arg("id", accept_name),
-        _ => command,
-    }
-}
-
-fn accept_name(id: Arg) -> Arg {
-    id.value_parser(parse_id_or_placeholder)
-        .value_name("MEMBER")
-        .help("Name or hexadecimal ID of the member")
-}
-
-/// Parses a member's ID. A name gives [`PLACEHOLDER_ID`], and is read separately by
-/// [`member_name_arg`].
-fn parse_id_or_placeholder(text: &str) -> Result<u64, &'static str> {
-    match MemberRef::parse(text)? {
-        MemberRef::Number(id) => Ok(id),
-        MemberRef::Text(_) => Ok(PLACEHOLDER_ID),
-    }
-}
-
-/// The argument that selects a member, if it is a name. `None` for an ID, or without that argument.
-fn member_name_arg(matches: &ArgMatches) -> Option<String> {
-    let (_, arguments) = matches.subcommand()?;
-    let text = arguments.try_get_raw("id").ok()??.next()?.to_str()?;
-    match MemberRef::parse(text).ok()? {
-        MemberRef::Text(name) => Some(name),
-        MemberRef::Number(_) => None,
-    }
-}
-
-impl FromArgMatches for MemberAction {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let list = matches
-            .subcommand_matches("list")
-            .map(ListArgs::from_arg_matches);
-        Ok(MemberAction {
-            command: MemberCommand::from_arg_matches(matches)?,
-            name: member_name_arg(matches),
-            consistency: list
-                .transpose()?
-                .map_or(Consistency::Linearizable, |list| list.consistency),
-        })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = MemberAction::from_arg_matches(matches)?;
-        Ok(())
-    }
 }
 
 /// Commands about alarms.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum AlarmCommand {
+pub(crate) enum AlarmCommand {
     /// List the alarms
     List,
     /// Disarm all alarms
@@ -184,25 +100,27 @@ pub(super) fn parse_member(text: &str) -> Result<u64, String> {
 }
 
 impl Session {
-    pub(super) async fn run_member_command(&self, action: &MemberAction) -> CommandResult {
-        let mut resolved = action.clone();
-        let id_in_command = match &mut resolved.command {
-            MemberCommand::List | MemberCommand::Add { .. } => {
-                return self.send_member_request(action).await;
+    pub(super) async fn run_member_command(&self, command: &MemberCommand) -> CommandResult {
+        let (id, outcome) = match command {
+            MemberCommand::List { consistency } => return self.member_list(*consistency).await,
+            MemberCommand::Add {
+                name,
+                peer_urls,
+                learner,
+            } => return self.member_add(name, peer_urls, *learner).await,
+            MemberCommand::Remove { member } => {
+                let id = self.resolve_member_id(member).await?;
+                (id, self.member_remove(id).await)
             }
-            MemberCommand::Remove { id }
-            | MemberCommand::Update { id, .. }
-            | MemberCommand::Promote { id } => id,
+            MemberCommand::Update { member, peer_urls } => {
+                let id = self.resolve_member_id(member).await?;
+                (id, self.member_update(id, peer_urls).await)
+            }
+            MemberCommand::Promote { member } => {
+                let id = self.resolve_member_id(member).await?;
+                (id, self.member_promote(id).await)
+            }
         };
-
-        let member = action
-            .name
-            .clone()
-            .map_or(MemberRef::Number(*id_in_command), MemberRef::Text);
-        let id = self.resolve_member_id(&member).await?;
-        *id_in_command = id;
-
-        let outcome = self.send_member_request(&resolved).await;
         self.add_decimal_member_id_hint(id, outcome).await
     }
 
@@ -229,70 +147,46 @@ impl Session {
         outcome
     }
 
-    async fn send_member_request(&self, action: &MemberAction) -> CommandResult {
-        match &action.command {
-            MemberCommand::List => {
-                let is_linearizable = action.consistency == Consistency::Linearizable;
-                // Unlike `self.client`, this client can log in without a leader.
-                let response = self
-                    .connect_for_diagnosis()?
-                    .member_list(is_linearizable)
-                    .await
-                    .map_err(|error| {
-                        let mut failure = Failure::from(error);
-                        if is_linearizable && failure.is_quorum_error() {
-                            failure.hint += "; --consistency s needs no quorum";
-                        }
-                        failure
-                    })?;
-                self.show_member_list(&response)
-            }
-            MemberCommand::Add {
-                name,
-                peer_urls,
-                learner,
-            } => self.member_add(name, peer_urls, *learner).await,
-            MemberCommand::Remove { id } => {
-                let response = self.client.member_remove(*id).await?;
-                self.show(
-                    membership_change_formats(
-                        response.header.as_ref(),
-                        &response.members,
-                        *id,
-                        "removed from",
-                    )
-                    .protobuf(&response),
-                )
-            }
-            MemberCommand::Update { id, peer_urls } => {
-                let request = MemberUpdateRequest {
-                    id: *id,
-                    peer_ur_ls: peer_urls.clone(),
-                };
-                let response = self.client.member_update(request).await?;
-                self.show(
-                    membership_change_formats(
-                        response.header.as_ref(),
-                        &response.members,
-                        *id,
-                        "updated in",
-                    )
-                    .protobuf(&response),
-                )
-            }
-            MemberCommand::Promote { id } => {
-                let response = self.client.member_promote(*id).await?;
-                self.show(
-                    membership_change_formats(
-                        response.header.as_ref(),
-                        &response.members,
-                        *id,
-                        "promoted in",
-                    )
-                    .protobuf(&response),
-                )
-            }
-        }
+    async fn member_list(&self, consistency: Consistency) -> CommandResult {
+        let is_linearizable = consistency == Consistency::Linearizable;
+        // Unlike `self.client`, this client can log in without a leader.
+        let response = self
+            .connect_for_diagnosis()?
+            .member_list(is_linearizable)
+            .await
+            .map_err(|error| {
+                let mut failure = Failure::from(error);
+                if is_linearizable && failure.is_quorum_error() {
+                    failure.hint += "; --consistency s needs no quorum";
+                }
+                failure
+            })?;
+        self.show_member_list(&response)
+    }
+
+    async fn member_remove(&self, id: u64) -> CommandResult {
+        let response = self.client.member_remove(id).await?;
+        let header = response.header.as_ref();
+        let formats = membership_change_formats(header, &response.members, id, "removed from");
+        self.show(formats.protobuf(&response))
+    }
+
+    async fn member_update(&self, id: u64, peer_urls: &[String]) -> CommandResult {
+        let request = MemberUpdateRequest {
+            id,
+            peer_ur_ls: peer_urls.to_vec(),
+        };
+        let response = self.client.member_update(request).await?;
+        let header = response.header.as_ref();
+        let formats = membership_change_formats(header, &response.members, id, "updated in");
+        self.show(formats.protobuf(&response))
+    }
+
+    async fn member_promote(&self, id: u64) -> CommandResult {
+        let response = self.client.member_promote(id).await?;
+        let header = response.header.as_ref();
+        let formats = membership_change_formats(header, &response.members, id, "promoted in");
+        self.show(formats.protobuf(&response))
     }
 
     fn show_member_list(&self, response: &MemberListResponse) -> CommandResult {

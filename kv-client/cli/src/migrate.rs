@@ -39,7 +39,7 @@ use super::{
 
 /// Arguments of `migrate`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct MigrateArgs {
+pub(crate) struct MigrateArgs {
     /// Client URLs of the etcd cluster to migrate from
     #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
     from: Vec<String>,

@@ -29,6 +29,16 @@ pub(crate) fn new_table<const N: usize>(headings: [&str; N]) -> Table {
     table
 }
 
+/// Formats a table, and escapes the control characters in its cells.
+pub fn format_table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let mut table = new_table(headings);
+    table.add_rows(rows.into_iter().map(|row| row.map(escape_controls)));
+    format!("{table}\n")
+}
+
 /// Appends key and value, each on its own line.
 pub(super) fn push_kv(out: &mut String, kv: &KeyValue, notation: Notation) {
     out.push_str(&notation.key(&kv.key));

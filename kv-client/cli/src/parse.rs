@@ -70,7 +70,7 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// Parses a command line, and prints the warnings about it.
-pub(super) fn parse_with_warnings(
+fn parse_with_warnings(
     parser: &clap::Command,
     arguments: &[OsString],
 ) -> Result<ArgMatches, clap::Error> {

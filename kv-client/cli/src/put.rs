@@ -17,7 +17,7 @@ use crate::{
     fields,
     formats::OutputFormats,
     json,
-    key_args::{ABSENT_REVISION, PutArgs, PutExtra},
+    key_args::{ABSENT_REVISION, PutArgs},
     output,
     text::quoted,
 };
@@ -30,39 +30,36 @@ pub(crate) enum PutOutcome {
 }
 
 impl Session {
-    /// `extra` has the further flags of `put`, such as those for a condition or a TTL.
-    pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> CommandResult {
-        let source = ValueSource::from_args(args, extra);
+    pub(crate) async fn put(&self, args: &PutArgs) -> CommandResult {
+        let source = ValueSource::from_args(args);
         let value = source.read().await?;
         // Empty input usually comes from a failed command or a truncated file.
-        if value.is_empty() && !extra.yes && !matches!(source, ValueSource::Argument(_)) {
+        if value.is_empty() && !args.yes && !matches!(source, ValueSource::Argument(_)) {
             return Err(Failure::usage(
                 format!("put has no value, because {source} is empty"),
                 "nothing was sent; to store an empty value, pass '' as the value, or add --yes",
             ));
         }
 
-        let response = Box::pin(self.send_put(args.request(value), extra)).await;
+        let response = Box::pin(self.send_put(args.write.request(value), args)).await;
         // If the lease is not found, the user may have given its ID in decimal, not hexadecimal.
-        let response = self.add_decimal_lease_id_hint(args.lease, response).await?;
-        self.show_put(&response, args.prev_kv)
+        let response = self
+            .add_decimal_lease_id_hint(args.write.lease, response)
+            .await?;
+        self.show_put(&response, args.write.prev_kv)
     }
 
-    async fn send_put(
-        &self,
-        request: PutRequest,
-        extra: &PutExtra,
-    ) -> Result<PutResponse, Failure> {
+    async fn send_put(&self, request: PutRequest, args: &PutArgs) -> Result<PutResponse, Failure> {
         let client = &self.client;
-        let Some(expected) = extra.expected_revision() else {
-            return Ok(match extra.ttl_s {
+        let Some(expected) = args.expected_revision() else {
+            return Ok(match args.ttl_s {
                 Some(ttl_s) => client.put_with_ttl(request, ttl_s).await?,
                 None => client.put(request).await?,
             });
         };
 
         let key = request.key.clone();
-        let outcome = match extra.ttl_s {
+        let outcome = match args.ttl_s {
             Some(ttl_s) => put_with_ttl_if_unchanged(client, request, ttl_s, expected).await?,
             None => put_if_unchanged(client, request, expected).await?,
         };

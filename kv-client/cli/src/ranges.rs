@@ -5,7 +5,7 @@ use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::exit::Failure;
-use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, RevisionArgs, SortBy};
+use super::key_args::{Consistency, DelArgs, Order, RangeArgs, RevisionArgs, SortBy, WriteArgs};
 use kv_client::{internals::ZERO_KEY, prefix_end};
 
 /// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every
@@ -126,7 +126,7 @@ impl DelArgs {
     }
 }
 
-impl PutArgs {
+impl WriteArgs {
     /// The request to send, with this value.
     pub(crate) fn request(&self, value: Bytes) -> PutRequest {
         PutRequest {

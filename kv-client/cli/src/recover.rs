@@ -11,7 +11,7 @@ use super::program::{NODE_PROGRAM, Program};
 /// Arguments of `recover`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(disable_help_flag = true)]
-pub struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     /// Arguments of the node's recover command; --help lists them
     #[arg(
         value_name = "ARG",

@@ -19,10 +19,11 @@ use rustyline::{Config, Context, Editor, Helper};
 
 use super::groups::with_grouped_help;
 use super::{
-    args::{Action, BenchAction, Cli},
+    args::{Action, Cli},
+    bench::BenchCommand,
     commands::CommandResult,
     exit::{Exit, Failure},
-    global::{Global, GlobalArgs},
+    global::Global,
     help::{concise::with_concise_help, suggestions::with_safe_suggestions},
     interrupts::cancel_unless_handled,
     lines::{LineSource, SharedStdin},
@@ -201,7 +202,7 @@ impl CommandInterpreter {
             Ok(cli) if has_ambiguous_value(&cli, &words) => {
                 ParsedLine::Invalid(AMBIGUOUS_VALUE_MESSAGE.to_owned())
             }
-            Ok(cli) if matches!(cli.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
+            Ok(cli) if matches!(cli.action, Some(Action::Bench(BenchCommand::Kube(_)))) => {
                 ParsedLine::Invalid("bench kube does not run at the prompt".to_owned())
             }
             Ok(cli) => ParsedLine::Command(Box::new(cli)),
@@ -242,7 +243,7 @@ impl CommandInterpreter {
 /// shell does, whereas `txn` keeps them, so it is unclear which the user wants.
 fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
     let value = match &cli.action {
-        Some(Action::Put { args, .. }) => &args.value,
+        Some(Action::Put(args)) => &args.write.value,
         Some(Action::Elect(elect)) => &elect.proposal,
         _ => &None,
     };
@@ -256,10 +257,8 @@ fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
 async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit {
     // A command reuses the password that the prompt was started with, unless it names another user
     // or password.
-    // `released` has the global flags whose struct is part of the published Rust API.
-    let command_flags: &mut GlobalArgs = &mut cli.global.released;
-    if command_flags.password.is_none() && command_flags.user == global.user {
-        command_flags.password.clone_from(&global.password);
+    if cli.global.password.is_none() && cli.global.user == global.user {
+        cli.global.password.clone_from(&global.password);
         cli.global.is_password_from_file = global.is_password_from_file;
     }
 

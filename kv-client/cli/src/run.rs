@@ -1,9 +1,8 @@
 //! Runs the command that the arguments select, and returns its exit code.
 //!
 //! `Global` holds the flags that all commands share. `Caller` says where a command was entered,
-//! such as in a shell or at the prompt of `repl`. Published types cannot grow, so flags added
-//! later are in a command's `extra`, and an action's `Basic` variant wraps the published
-//! subcommands. `Action::Rewrite` covers undo, revert, export and import.
+//! such as in a shell or at the prompt of `repl`. `Action::Rewrite` covers undo, revert, export and
+//! import.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -18,7 +17,7 @@ use tracing::level_filters::LevelFilter;
 use super::{
     accounts::{AuthCommand, UserCommand},
     archive,
-    args::{Action, BenchAction, Cli, EndpointAction},
+    args::{Action, Cli, EndpointCommand},
     caller::Caller,
     check,
     commands::{CommandResult, Session},
@@ -27,7 +26,7 @@ use super::{
     help::completion::completion,
     hint_command::HintCommandBuilder,
     ignored_settings::uses_endpoints,
-    lease::{LeaseAction, LeaseCommand},
+    lease::LeaseCommand,
     members::MemberCommand,
     migrate,
     names::NamesCommand,
@@ -36,7 +35,7 @@ use super::{
     program::CLIENT_PROGRAM,
     ranges::key_bounds,
     recover, repl,
-    snapshot::{self, SnapshotAction, SnapshotCommand},
+    snapshot::{self, SnapshotCommand},
     when::RevOrTime,
 };
 use crate::bench;
@@ -58,13 +57,6 @@ impl Cli {
             LevelFilter::ERROR
         }
     }
-}
-
-/// Prints the completion script of any command line.
-pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
-    // The error is ignored, because this function is in the published API and cannot start to
-    // return a `Result`.
-    let _ = output::print(completion(shell, command));
 }
 
 /// Runs a line of `repl`. If the lines come from a script, hints are written for a shell rather
@@ -89,10 +81,7 @@ pub(crate) fn run_and_report(
             Err(failure) => {
                 // The directory of a restore that fails before it runs is marked too, so that no
                 // node starts on it without the data.
-                if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(
-                    restore,
-                )))) = &action
-                {
+                if let Some(Action::Snapshot(SnapshotCommand::Restore(restore))) = &action {
                     restore.mark_target_unfinished();
                 }
                 Err(failure)
@@ -123,7 +112,7 @@ pub(crate) fn run_and_report(
 /// they depend on the data.
 async fn missing_permission_hint(global: &Global, action: &Action) -> Option<String> {
     let required = match action {
-        Action::Get { get, .. } => {
+        Action::Get(get) => {
             RequiredPermissions::for_request(&Request::RequestRange(get.args.range.request()))
         }
         Action::Ls(args) => RequiredPermissions::for_request(&Request::RequestRange(
@@ -133,16 +122,16 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
             let no_range_end = Default::default();
             RequiredPermissions::for_keys(Type::Readwrite, args.key.clone(), no_range_end)
         }
-        Action::Put { args, extra } if extra.expected_revision().is_some() => {
+        Action::Put(args) if args.expected_revision().is_some() => {
             // A conditional put also needs permission to read the key. So does a put with
             // `prev_kv`, which is set here to get the same permissions.
-            let mut request = args.request(Default::default());
+            let mut request = args.write.request(Default::default());
             request.prev_kv = true;
             RequiredPermissions::for_request(&Request::RequestPut(request))
         }
-        Action::Put { args, .. } => {
-            RequiredPermissions::for_request(&Request::RequestPut(args.request(Default::default())))
-        }
+        Action::Put(args) => RequiredPermissions::for_request(&Request::RequestPut(
+            args.write.request(Default::default()),
+        )),
         Action::Del {
             args,
             dry_run: false,
@@ -165,7 +154,7 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
         Action::Elect(args) => {
             RequiredPermissions::for_lock_or_election(&args.name, Type::Readwrite)
         }
-        Action::Lease(LeaseAction::Basic(_)) => {
+        Action::Lease(command) if !matches!(command, LeaseCommand::Prune(_)) => {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
         Action::Del {
@@ -207,13 +196,6 @@ impl Global {
         self.resolve()
             .await
             .and_then(|()| self.refuse_unused_tls())
-            .map_err(|failure| print_failure(self, failure))?;
-        self.client_at_endpoints()
-    }
-
-    /// Like `client`, but uses `--endpoints` as given, without resolving them from other flags.
-    pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
-        self.resolve_password()
             .map_err(|failure| print_failure(self, failure))?;
         self.connect(self.config())
             .map_err(|error| self.report(error))
@@ -273,16 +255,7 @@ async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> 
             Ok(Exit::Ok)
         }
         Some(Action::Recover(args)) => recover::run(args).await,
-        Some(Action::Bench(BenchAction::Kube(args))) => {
-            Box::pin(bench::run_kube(global, args)).await
-        }
-        Some(Action::Bench(BenchAction::Update(args))) => {
-            Box::pin(bench::run_update(global, args)).await
-        }
-        Some(Action::Bench(BenchAction::Lock(args))) => {
-            Box::pin(bench::run_lock(global, args)).await
-        }
-        Some(Action::Bench(BenchAction::Basic(command))) => bench::run(global, command).await,
+        Some(Action::Bench(command)) => bench::run(global, command).await,
         Some(Action::Check(command)) => check::run(global, command).await,
         Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
         Some(Action::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
@@ -298,18 +271,15 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
     };
 
     match command {
-        Action::Get {
-            get: RevOrTime { args, time },
-            extra,
-        } => {
+        Action::Get(RevOrTime { args, time }) => {
             session.reject_timestamp_as_revision(args.range.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
                 args.range.rev = session.revision_at(*time).await?;
             }
-            session.get(&args, *extra).await
+            session.get(&args).await
         }
-        Action::Put { args, extra } => session.put(args, extra).await,
+        Action::Put(args) => session.put(args).await,
         Action::Edit(args) => Box::pin(session.edit(args)).await,
         Action::Ls(args) => session.ls(args).await,
         Action::Del {
@@ -345,11 +315,10 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
             }
             session.watch(&args).await
         }
-        Action::Lease(LeaseAction::Basic(command)) => session.run_lease_command(*command).await,
-        Action::Lease(LeaseAction::Prune(args)) => session.lease_prune(args).await,
+        Action::Lease(command) => session.run_lease_command(command).await,
         Action::Lock(args) => Box::pin(session.lock(args)).await,
         Action::Elect(args) => Box::pin(session.elect(args)).await,
-        Action::Member(member) => session.run_member_command(member).await,
+        Action::Member(command) => session.run_member_command(command).await,
         Action::Cluster(command) => session.run_cluster_command(*command).await,
         Action::MoveLeader { member } => {
             session
@@ -378,14 +347,14 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
     }
 }
 
-async fn run_endpoint_command(session: &Session, command: EndpointAction) -> CommandResult {
+async fn run_endpoint_command(session: &Session, command: EndpointCommand) -> CommandResult {
     match command {
-        EndpointAction::Status(args) => {
+        EndpointCommand::Status(args) => {
             let default_format = WriteOut::Simple;
             session.status(args, default_format).await
         }
-        EndpointAction::Health(args) => session.health(args).await,
-        EndpointAction::HashKv { rev, endpoints } => {
+        EndpointCommand::Health(args) => session.health(args).await,
+        EndpointCommand::HashKv { rev, endpoints } => {
             session
                 .hash_kv(endpoints, session.revision_at(rev).await?)
                 .await
@@ -410,7 +379,7 @@ fn check_output_format(write_out: Option<WriteOut>, command: &Action) -> Result<
 
 fn lacks_fields_format(command: &Action) -> bool {
     match command {
-        Action::Member(member) => !matches!(member.command, MemberCommand::List),
+        Action::Member(command) => !matches!(command, MemberCommand::List { .. }),
         Action::User(UserCommand::Get { detail, .. }) => !detail,
         Action::User(UserCommand::List)
         | Action::Auth(AuthCommand::Status)
@@ -424,9 +393,7 @@ fn lacks_protobuf_format(command: &Action) -> bool {
         command,
         Action::Status { .. }
             | Action::Endpoint(_)
-            | Action::Lease(
-                LeaseAction::Basic(LeaseCommand::Revoke { .. }) | LeaseAction::Prune(_)
-            )
-            | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. }))
+            | Action::Lease(LeaseCommand::Revoke { .. } | LeaseCommand::Prune(_))
+            | Action::Snapshot(SnapshotCommand::Status { .. })
     )
 }

@@ -11,7 +11,7 @@ use crate::{exit::Failure, text::quoted};
 
 /// The flags that confirm a selection of keys that could be a mistake.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct ScopeFlags {
+pub(crate) struct ScopeFlags {
     /// Confirm that KEY and RANGE_END are a range
     #[arg(long)]
     pub range: bool,

@@ -29,11 +29,8 @@ pub(super) use save::{download, save_silently};
 
 /// Commands about backups.
 #[derive(Clone, Debug, Subcommand)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "programs construct it, and there is only one"
-)]
-pub enum SnapshotCommand {
+#[expect(clippy::large_enum_variant, reason = "there is only one")]
+pub(crate) enum SnapshotCommand {
     /// Save a complete backup from an endpoint that is up to date, and check it
     Save {
         /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced
@@ -55,28 +52,19 @@ pub enum SnapshotCommand {
     /// Create a data directory from which a new cluster starts
     #[command(after_help = RESTORE_HELP)]
     Restore(Restore),
-}
-
-/// The subcommands of `snapshot`.
-#[derive(Clone, Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "there is only one")]
-pub(crate) enum SnapshotAction {
-    // The subcommands whose enum is in the published API, and so cannot get new variants.
-    #[command(flatten)]
-    Basic(SnapshotCommand),
     /// Delete old backups, but never the last one with writes that the cluster has lost
     #[command(after_help = prune::HELP)]
     Prune(prune::PruneArgs),
 }
 
-impl SnapshotAction {
+impl SnapshotCommand {
     /// Selects the behavior of etcdctl, on which etcd's disaster procedures rely: a member without
     /// a quorum can be backed up, a restore continues at the backup's revision, and the restore of
     /// a missing file leaves nothing behind.
     pub(crate) fn use_etcdctl_defaults(&mut self) {
         match self {
-            SnapshotAction::Basic(SnapshotCommand::Save { allow_stale, .. }) => *allow_stale = true,
-            SnapshotAction::Basic(SnapshotCommand::Restore(restore)) => {
+            SnapshotCommand::Save { allow_stale, .. } => *allow_stale = true,
+            SnapshotCommand::Restore(restore) => {
                 restore.must_exist.get_or_insert(false);
                 restore.keeps_revision_by_default = true;
             }
@@ -86,17 +74,14 @@ impl SnapshotAction {
 }
 
 /// Runs one of the commands.
-pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResult {
-    let command = match action {
-        SnapshotAction::Basic(command) => command,
-        SnapshotAction::Prune(args) => return prune::run(args),
-    };
+pub(super) async fn run(global: &Global, command: &SnapshotCommand) -> CommandResult {
     match command {
         SnapshotCommand::Save { file, allow_stale } => save::run(global, file, *allow_stale).await,
         SnapshotCommand::Status { file, identity } => {
             status::run(global, file, identity.as_deref()).await
         }
         SnapshotCommand::Restore(args) => restore::run(args).await,
+        SnapshotCommand::Prune(args) => prune::run(args),
     }
 }
 

@@ -7,7 +7,7 @@ use kv_client::Tls;
 /// TLS settings. If any of them is set, endpoints without a scheme use https.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
-pub struct TlsArgs {
+pub(crate) struct TlsArgs {
     /// CA certificates for verifying servers
     #[arg(long_help = "CA certificates for verifying servers [default: the system's]")]
     #[arg(long, global = true, value_name = "FILE", env = "ETCDCTL_CACERT")]
@@ -39,7 +39,7 @@ pub struct TlsArgs {
 impl TlsArgs {
     /// The settings of the client library.
     #[must_use]
-    pub fn config(&self) -> Tls {
+    pub(crate) fn config(&self) -> Tls {
         Tls {
             ca: self.cacert.clone(),
             cert: self.cert.clone(),

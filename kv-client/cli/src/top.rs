@@ -46,7 +46,7 @@ const ONCE_SCREEN_SIZE: Size = Size::new(80, 24);
 
 /// Arguments of `top`.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct TopArgs {
+pub(crate) struct TopArgs {
     /// Print the screen once as text, for scripts
     #[arg(long)]
     pub once: bool,

@@ -41,7 +41,7 @@ key or value does not fit in a variable (128 KiB on Linux), the watch ends and n
 
 /// Arguments of `watch`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct WatchArgs {
+pub(crate) struct WatchArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser(), env = "ETCDCTL_WATCH_KEY", required_unless_present = "interactive")]
     pub key: Option<Bytes>,

@@ -12,7 +12,7 @@ use super::{
     compatibility_flags::CompatibilityFlags,
     copy_flags::CopyFlags,
     etcd_flags::EtcdFlags,
-    request_limits::{self, RawTxnOps},
+    request_limits,
     values::{parse_byte_count, parse_duration, parse_duration_or_zero, parse_reap_after},
 };
 use crate::{
@@ -271,14 +271,10 @@ pub struct Args {
     pub corrupt_check_time: Duration,
     /// Maximum size of a request; more than 32 MiB is never accepted
     #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = request_limits::parse_request_bytes)]
-    pub max_request_bytes: u32,
-    // `--max-txn-ops` before it is capped to `u16`. It must be declared before `max_txn_ops`,
-    // because clap removes the value from its matches when it fills that field.
-    #[command(flatten)]
-    pub(super) txn_ops: RawTxnOps,
+    pub max_request_bytes: usize,
     /// Maximum number of operations in a transaction
     #[arg(long, env = "QUORATE_MAX_TXN_OPS", value_name = "N", default_value = "128", value_parser = request_limits::parse_txn_ops)]
-    pub max_txn_ops: u16,
+    pub max_txn_ops: usize,
     /// Time between heartbeats
     #[arg(long, env = "QUORATE_HEARTBEAT_INTERVAL", value_name = "MS", default_value = "100", value_parser = clap::value_parser!(u64).range(5..=10_000))]
     pub heartbeat_interval: u64,

@@ -94,19 +94,6 @@ fn invalid_flag(flag: &'static str) -> impl Fn(ArchiveError) -> ConfigError {
 }
 
 impl CopyFlags {
-    /// The first of `--archive`, `--encrypt-to` and `--standby-of` that has a non-empty value.
-    pub(crate) fn first_given_flag(&self) -> Option<&'static str> {
-        let has_value = |values: &[String]| values.iter().any(|value| !value.trim().is_empty());
-        let flags = [
-            ("--archive", has_value(self.archive.as_slice())),
-            ("--encrypt-to", has_value(&self.encrypt_to)),
-            ("--standby-of", has_value(&self.standby_of)),
-        ];
-        flags
-            .into_iter()
-            .find_map(|(flag, is_given)| is_given.then_some(flag))
-    }
-
     /// Checks the flags and reads their files, without contacting the archive or another cluster.
     pub(crate) fn options(&self) -> Result<ArchiveAndStandbyOptions, ConfigError> {
         // The value `none` turns archiving or encryption off for the cluster. An absent flag does

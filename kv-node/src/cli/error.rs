@@ -16,7 +16,6 @@ pub(super) const ELECTION_HEARTBEATS_MIN: u64 = 2;
 
 /// Why flags do not describe a node. Each message names the flag.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConfigError {
     /// A flag of etcd asks for something that a node does not do.
     #[error("--{name} {value:?} is an etcd flag that is not supported: {why}")]

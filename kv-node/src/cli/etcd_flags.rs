@@ -97,7 +97,7 @@ const IGNORED_CATCHUP_ENTRIES: ValuePolicy =
     ValuePolicy::NoEffect("the log keeps what a slow member needs, if there is space");
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
-pub const FLAGS: &[EtcdFlag] = &[
+pub const ETCD_FLAGS: &[EtcdFlag] = &[
     switch(
         "initial-election-tick-advance",
         ON,
@@ -445,7 +445,7 @@ pub const FLAGS: &[EtcdFlag] = &[
 
 /// Whether no value of this flag has an effect.
 pub(super) fn is_ignored(name: &str) -> bool {
-    FLAGS
+    ETCD_FLAGS
         .iter()
         .any(|flag| flag.name == name && matches!(flag.on_other_value, ValuePolicy::NoEffect(_)))
 }
@@ -462,7 +462,7 @@ impl EtcdFlags {
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let mut warnings = Vec::new();
         for (name, value) in &self.0 {
-            let flag = FLAGS.iter().find(|flag| flag.name == *name);
+            let flag = ETCD_FLAGS.iter().find(|flag| flag.name == *name);
             let Some(flag) = flag.filter(|flag| !flag.supported_values.contains(&value.as_str()))
             else {
                 continue;
@@ -493,7 +493,7 @@ impl EtcdFlags {
 impl clap::Args for EtcdFlags {
     /// The flags are hidden from the help.
     fn augment_args(command: Command) -> Command {
-        command.args(FLAGS.iter().map(|flag| {
+        command.args(ETCD_FLAGS.iter().map(|flag| {
             let arg = Arg::new(flag.name).long(flag.name).hide(true);
             if flag.is_switch {
                 let values = arg.num_args(0..=1).require_equals(true);
@@ -513,7 +513,7 @@ impl clap::Args for EtcdFlags {
 
 impl clap::FromArgMatches for EtcdFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<EtcdFlags, Error> {
-        let given = FLAGS
+        let given = ETCD_FLAGS
             .iter()
             .filter_map(|flag| Some((flag.name, matches.get_one::<String>(flag.name)?.clone())));
         Ok(EtcdFlags(given.collect()))

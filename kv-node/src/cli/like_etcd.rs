@@ -302,7 +302,7 @@ fn is_quorate_only(name: &str) -> bool {
         let flags = node.get_arguments().filter_map(Arg::get_long);
         let mut names: BTreeSet<_> = flags.chain(["help"]).map(str::to_owned).collect();
 
-        let unimplemented = etcd_flags::FLAGS.iter().map(|flag| flag.name);
+        let unimplemented = etcd_flags::ETCD_FLAGS.iter().map(|flag| flag.name);
         for etcd_flag in IMPLEMENTED_ETCD_FLAGS.split(' ').chain(unimplemented) {
             names.remove(etcd_flag);
         }

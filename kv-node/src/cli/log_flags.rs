@@ -3,7 +3,6 @@
 /// Log flags. Their values are not checked here, because a node starts even if it cannot use them,
 /// and warns.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
 pub struct LogArgs {
     /// Format of log lines: console for text, or json for objects with etcd's fields [default:
     /// console]

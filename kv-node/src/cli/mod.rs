@@ -33,4 +33,3 @@ mod values;
 pub use args::{Args, ClusterState, ETCD_LINK_FLAG};
 pub use error::ConfigError;
 pub use log_flags::LogArgs;
-pub(crate) use resolve::unsupported_wal_dir;

@@ -1,6 +1,6 @@
 //! Validates the flags against each other, and converts them into [`Settings`].
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use super::{
     Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, member::reject_duplicate_urls, persisted,
@@ -31,7 +31,10 @@ const SNAPSHOT_COUNT_MIN: u64 = 10;
 impl Args {
     /// The settings that these arguments describe. If the flags omit the member's name, zone or
     /// URLs, those are taken from its data directory.
-    pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
+    ///
+    /// # Errors
+    /// If the flags contradict each other, or a value is malformed; the message names the flag.
+    pub fn into_settings(self) -> Result<Settings, ConfigError> {
         let archive_and_standby = self.copies.options()?;
         // The newest formats that the node may use.
         let formats = self.compatibility.formats(&archive_and_standby)?;
@@ -155,7 +158,7 @@ impl Args {
             watch_progress_interval: self.watch_progress_notify_interval,
             limits: Limits {
                 max_request_bytes: request_limits::effective_request_bytes(self.max_request_bytes),
-                max_txn_ops: self.txn_ops.effective_limit(self.max_txn_ops),
+                max_txn_ops: self.max_txn_ops,
                 request_timeout: Duration::from_millis(self.request_timeout),
             },
             auth,
@@ -181,8 +184,11 @@ impl Args {
         if let Some(dir) = self.wal_dir()
             && self.shared_data_dir
         {
-            let why = "with --shared-data-dir, any node must be able to continue as any member";
-            return Err(unsupported_wal_dir(&dir, why));
+            return Err(ConfigError::Unsupported {
+                name: "wal-dir",
+                value: dir.display().to_string(),
+                why: "with --shared-data-dir, any node must be able to continue as any member",
+            });
         }
         if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
             return Err(ConfigError::ElectionTimeout(
@@ -275,10 +281,4 @@ impl Args {
             Err(ConfigError::Retention(retention.clone(), error))
         })
     }
-}
-
-pub(crate) fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
-    let name = "wal-dir";
-    let value = dir.display().to_string();
-    ConfigError::Unsupported { name, value, why }
 }

@@ -1,4 +1,4 @@
-//! The internal configuration of a node, derived from its flags.
+//! The settings of a node, derived from its flags.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -26,8 +26,7 @@ use crate::{
     telemetry::audit::AuditOptions,
 };
 
-/// The settings of a node. Add a new setting directly to this struct: the types of most fields are
-/// part of the released API, and cannot change.
+/// Everything that a node is started with.
 #[derive(Clone)]
 pub struct Settings {
     /// The member's name.
@@ -125,9 +124,9 @@ pub struct Settings {
     /// Replaces the limit on leases without keys, which follows from the quota. Only simulations
     /// set it, to reach the limit with few requests.
     pub keyless_leases_max: Option<u64>,
-    /// The name, zone and URLs to save in the data directory for the next start. `None` if the
-    /// settings come from a `Config` rather than from flags.
-    pub(crate) flags_to_persist: Option<LastStart>,
+    /// The name, zone and URLs to save in the data directory for the next start. With `None`,
+    /// that start has only its own flags.
+    pub flags_to_persist: Option<LastStart>,
 }
 
 impl Settings {

@@ -1,4 +1,4 @@
-//! Tests of command lines, from parsing to the resulting configuration.
+//! Tests of command lines, from parsing to the resulting settings.
 
 use clap::Parser;
 
@@ -15,9 +15,9 @@ struct CommandLine {
     args: Args,
 }
 
-fn parse_config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>> {
+fn parse_settings(line: &str) -> Result<Settings, Box<dyn std::error::Error>> {
     let words = std::iter::once("kv-node").chain(line.split_whitespace());
-    Ok(CommandLine::try_parse_from(words)?.args.config()?)
+    Ok(CommandLine::try_parse_from(words)?.args.into_settings()?)
 }
 
 #[test]
@@ -48,11 +48,6 @@ fn compatible_with_limits_the_formats() {
     assert!(standby.unwrap_err().contains("cannot read the log"));
 }
 
-fn parse_settings(line: &str) -> Settings {
-    let words = std::iter::once("kv-node").chain(line.split_whitespace());
-    CommandLine::parse_from(words).args.into_settings().unwrap()
-}
-
 #[test]
 fn history_is_discarded_when_full_unless_a_flag_says_otherwise() {
     let when_full = Some(CompactionPolicy::WhenFull);
@@ -73,14 +68,18 @@ fn history_is_discarded_when_full_unless_a_flag_says_otherwise() {
             revisions,
         ),
     ] {
-        assert_eq!(parse_settings(line).compaction_policy(), expected, "{line}");
+        assert_eq!(
+            parse_settings(line).unwrap().compaction_policy(),
+            expected,
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn members_compare_compact_when_full_only_without_a_retention() {
     let compared = |line| {
-        let mut flags = parse_settings(line).cluster_wide_flags();
+        let mut flags = parse_settings(line).unwrap().cluster_wide_flags();
         flags.remove("--compact-when-full")
     };
 
@@ -98,21 +97,25 @@ fn the_ipv4_wildcard_includes_ipv6_only_on_request() {
         ("--called-as-etcd", false),
         ("--called-as-etcd --ipv4-only", true),
     ] {
-        assert_eq!(parse_settings(line).ipv4_only, is_ipv4_only, "{line}");
+        assert_eq!(
+            parse_settings(line).unwrap().ipv4_only,
+            is_ipv4_only,
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn accepts_a_quota_of_any_size() {
     for bytes in [32u64 << 30, 4 << 40] {
-        let config = parse_config(&format!("--quota-backend-bytes {bytes}")).unwrap();
-        assert_eq!(config.quota_bytes, bytes);
+        let settings = parse_settings(&format!("--quota-backend-bytes {bytes}")).unwrap();
+        assert_eq!(settings.quota_bytes, bytes);
     }
 }
 
 #[test]
 fn accepts_an_etcd_command_line() {
-    let config = parse_config(
+    let settings = parse_settings(
         "--name n1 --data-dir d --listen-client-urls http://127.0.0.1:12379 \
          --advertise-client-urls http://127.0.0.1:12379 --listen-peer-urls http://127.0.0.1:12380 \
          --initial-advertise-peer-urls http://127.0.0.1:12380 --initial-cluster-token t \
@@ -121,14 +124,14 @@ fn accepts_an_etcd_command_line() {
     .unwrap();
 
     assert_eq!(
-        (config.name.as_str(), config.listen_client.as_slice()),
+        (settings.name.as_str(), settings.listen_client.as_slice()),
         ("n1", &["127.0.0.1:12379".to_owned().into()][..])
     );
     let Bootstrap::Static {
         members,
         token,
         existing,
-    } = config.bootstrap
+    } = settings.bootstrap
     else {
         panic!("static")
     };
@@ -149,28 +152,31 @@ fn request_limits_may_be_as_large_as_in_etcd() {
         ),
     ] {
         let line = format!("--max-request-bytes {bytes} --max-txn-ops {ops}");
-        let limits = parse_config(&line).unwrap().limits;
+        let limits = parse_settings(&line).unwrap().limits;
         assert_eq!((limits.max_request_bytes, limits.max_txn_ops), expected);
     }
 }
 
 #[test]
 fn accepts_etcd_flags_that_have_no_effect() {
-    parse_config("--bcrypt-cost 12 --enable-v2=false --pre-vote --strict-reconfig-check=true --logger=zap --log-outputs stdout").unwrap();
-    parse_config("--max-wals 3 --cors * --host-whitelist * --wal-dir= --auto-tls=false --experimental-enable-lease-checkpoint")
+    parse_settings("--bcrypt-cost 12 --enable-v2=false --pre-vote --strict-reconfig-check=true --logger=zap --log-outputs stdout").unwrap();
+    parse_settings("--max-wals 3 --cors * --host-whitelist * --wal-dir= --auto-tls=false --experimental-enable-lease-checkpoint")
         .unwrap();
 }
 
 #[test]
 fn wildcard_address_is_advertised_as_the_host_name() {
-    let config = parse_config(
+    let settings = parse_settings(
         "--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3",
     )
     .unwrap();
 
-    assert_eq!(config.client_urls, [format!("http://{}:2379", host_name())]);
     assert_eq!(
-        config.bootstrap,
+        settings.client_urls,
+        [format!("http://{}:2379", host_name())]
+    );
+    assert_eq!(
+        settings.bootstrap,
         Bootstrap::Dynamic {
             join: vec!["kv-node".into()],
             expect: Some(3)
@@ -180,18 +186,18 @@ fn wildcard_address_is_advertised_as_the_host_name() {
 
 #[test]
 fn discovery_srv_selects_dns_bootstrap() {
-    let config = parse_config("--discovery-srv example.com --discovery-srv-name=blue").unwrap();
+    let settings = parse_settings("--discovery-srv example.com --discovery-srv-name=blue").unwrap();
     let expected = Bootstrap::Srv {
         domain: "example.com".into(),
         suffix: "blue".into(),
         existing: false,
     };
-    assert_eq!(config.bootstrap, expected);
+    assert_eq!(settings.bootstrap, expected);
 }
 
 #[test]
 fn accepts_http_and_https_urls() {
-    let config = parse_config(
+    let settings = parse_settings(
         "--listen-client-urls http://127.0.0.1:1,https://127.0.0.1:1,https://127.0.0.1:2 --cert-file c --key-file k \
          --listen-peer-urls https://0.0.0.0:3 --peer-cert-file pc --peer-key-file pk --peer-trusted-ca-file ca \
          --peer-client-cert-auth --join kv-node",
@@ -203,25 +209,25 @@ fn accepts_http_and_https_urls() {
         "https://127.0.0.1:1",
         "https://127.0.0.1:2",
     ];
-    assert_eq!(config.client_urls, client_urls);
-    assert_eq!(config.listen_client.len(), 2);
-    assert_eq!(config.peer_urls, [format!("https://{}:3", host_name())]);
+    assert_eq!(settings.client_urls, client_urls);
+    assert_eq!(settings.listen_client.len(), 2);
+    assert_eq!(settings.peer_urls, [format!("https://{}:3", host_name())]);
 
     assert!(
-        config
+        settings
             .tls
             .client
             .is_some_and(|files| files.trusted_ca.is_none())
     );
     // `dial` has the files for outgoing connections to other members.
     assert!(
-        config
+        settings
             .tls
             .dial
             .is_some_and(|files| files.ca.is_some() && files.cert.is_some())
     );
 
-    let Bootstrap::Dynamic { join, .. } = config.bootstrap else {
+    let Bootstrap::Dynamic { join, .. } = settings.bootstrap else {
         panic!("dynamic")
     };
     assert_eq!(join, ["https://kv-node"]);
@@ -229,7 +235,7 @@ fn accepts_http_and_https_urls() {
 
 #[test]
 fn accepts_unix_sockets() {
-    let socket_and_tcp = parse_config(
+    let socket_and_tcp = parse_settings(
         "--listen-client-urls unix:///run/q.sock,unixs:///run/q.sock,http://127.0.0.1:1 --auto-tls",
     )
     .unwrap();
@@ -248,7 +254,7 @@ fn accepts_unix_sockets() {
 
     // A socket is advertised if there is nothing else: a member without client URLs would count as
     // one that has never started.
-    let socket_only = parse_config("--listen-client-urls unix://localhost:2379").unwrap();
+    let socket_only = parse_settings("--listen-client-urls unix://localhost:2379").unwrap();
     assert_eq!(socket_only.client_urls, ["unix://localhost:2379"]);
 }
 
@@ -256,15 +262,15 @@ fn accepts_unix_sockets() {
 #[test]
 fn reaping_is_on_by_default_only_with_join_and_zero_disables_it() {
     assert_eq!(
-        parse_config("--join a").unwrap().autopilot,
+        parse_settings("--join a").unwrap().autopilot,
         Policy::default()
     );
 
     let static_cluster =
-        parse_config("--name n1 --initial-cluster n1=http://localhost:2380").unwrap();
+        parse_settings("--name n1 --initial-cluster n1=http://localhost:2380").unwrap();
     assert_eq!(static_cluster.autopilot.reap_after, None);
 
-    let policy = parse_config("--reap-after 0 --min-voters 1 --max-voters 7")
+    let policy = parse_settings("--reap-after 0 --min-voters 1 --max-voters 7")
         .unwrap()
         .autopilot;
     assert_eq!(
@@ -272,7 +278,7 @@ fn reaping_is_on_by_default_only_with_join_and_zero_disables_it() {
         (None, 1, 7)
     );
 
-    let zero_with_unit = parse_config("--reap-after 0s").unwrap();
+    let zero_with_unit = parse_settings("--reap-after 0s").unwrap();
     assert_eq!(zero_with_unit.autopilot.reap_after, None);
 }
 
@@ -365,15 +371,11 @@ fn errors_for_invalid_values_name_the_flag() {
             "--discovery-srv example.com --initial-cluster a=http://a:1",
             "cannot be combined with --join or --initial-cluster",
         ),
-        // A `Config` cannot hold these three flags, so the error points to `kv_node::run`.
-        ("--wal-dir w", "kv_node::run"),
-        ("--compatible-with 0.1.2", "kv_node::run"),
-        ("--leader-priority 0", "kv_node::run"),
         ("--leader-priority 256", "--leader-priority"),
         ("--proxy=on", "there is no v2 API"),
         ("--pre-vote=maybe", "--pre-vote"),
     ] {
-        let error = parse_config(line).unwrap_err().to_string();
+        let error = parse_settings(line).err().expect(line).to_string();
         assert!(error.contains(expected), "{line}: {error}");
     }
 }

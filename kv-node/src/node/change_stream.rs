@@ -157,7 +157,6 @@ impl Node {
     }
 
     /// The status of the archive and of standby replication on this node.
-    #[doc(hidden)]
     pub fn archive_and_standby_report(&self) -> Copies {
         let mut copies = self.inner.archive_and_standby_status.lock().clone();
         copies.history = self

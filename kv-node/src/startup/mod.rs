@@ -5,4 +5,4 @@
 
 pub mod recover;
 pub(crate) mod running;
-pub(crate) mod salvage;
+pub mod salvage;

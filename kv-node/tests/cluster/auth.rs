@@ -294,7 +294,7 @@ async fn joining_node_gets_users_from_the_snapshot() {
     let machines = create_machines(root_dir.path(), 2);
     let expected_nodes = 1;
     let first =
-        start(machines[0].config("n0", dynamic_bootstrap(&machines[..1], expected_nodes))).await;
+        start(machines[0].settings("n0", dynamic_bootstrap(&machines[..1], expected_nodes))).await;
     first.put("first", "").await;
 
     let client = Client::new(&machines[0]);
@@ -311,7 +311,7 @@ async fn joining_node_gets_users_from_the_snapshot() {
         join: vec![machines[0].peer_address.clone()],
         expect: None,
     };
-    let joiner = start(machines[1].config("n1", join)).await;
+    let joiner = start(machines[1].settings("n1", join)).await;
     let joiner_client = Client::new(&machines[1]);
     assert_eq!(joiner_client.with_token(&alice).get().await, Ok(()));
     assert_eq!(joiner_client.with_token(&alice).put().await, Ok(()));

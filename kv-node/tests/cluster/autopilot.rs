@@ -24,22 +24,23 @@ fn member_names(test_node: &TestNode) -> Vec<String> {
 async fn dead_initial_member_is_replaced_by_a_new_member() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 4);
-    let config = |i: usize, bootstrap| Config {
+    let settings = |i: usize, bootstrap| Settings {
         autopilot: Policy {
             reap_after: Some(REMOVE_DEAD_MEMBER_AFTER),
             ..Policy::default()
         },
-        ..machines[i].config(&format!("n{i}"), bootstrap)
+        ..machines[i].settings(&format!("n{i}"), bootstrap)
     };
 
     let initial_cluster = static_bootstrap(&machines[..3]);
     let mut nodes =
-        futures::future::join_all((0..3).map(|i| start(config(i, initial_cluster.clone())))).await;
+        futures::future::join_all((0..3).map(|i| start(settings(i, initial_cluster.clone()))))
+            .await;
     nodes[0].put("a", "1").await;
 
     // Stop `n2` for good, and start `n3` with `--initial-cluster-state=existing`.
     nodes.pop().unwrap().stop().await;
-    nodes.push(start(config(3, existing_cluster_bootstrap(&machines))).await);
+    nodes.push(start(settings(3, existing_cluster_bootstrap(&machines))).await);
 
     wait_until("n3 has replaced n2 as a voter", || {
         nodes.iter().all(|test_node| {

@@ -133,11 +133,11 @@ async fn backup_taken_during_writes_restores_a_cluster() {
 
     // Nodes that join later, and nodes that restart, have all data.
     // `dynamic_bootstrap` stands for `--join` with these machines and `--bootstrap-expect 3`.
-    nodes.push(start(new_machines[3].config("n3", dynamic_bootstrap(&new_machines, 3))).await);
+    nodes.push(start(new_machines[3].settings("n3", dynamic_bootstrap(&new_machines, 3))).await);
     assert_eq!(nodes[3].get("k0").await.unwrap().len(), 2000);
     wait_for_equal_hashes(&nodes).await;
     nodes.remove(2).stop().await;
-    nodes.push(start(new_machines[2].config("n2", static_bootstrap(&new_machines[..3]))).await);
+    nodes.push(start(new_machines[2].settings("n2", static_bootstrap(&new_machines[..3]))).await);
     assert_eq!(nodes[3].get("new").await.unwrap(), "1");
     wait_for_equal_hashes(&nodes).await;
     assert!(!new_machines[0].dir.join(RESTORE_FILE).exists());
@@ -164,17 +164,16 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     let new_machines = create_machines(&root.path().join("new"), 3);
     place_restore_file(&file, &new_machines[0]);
     place_restore_file(&file, &new_machines[1]);
-    let nodes =
-        futures::future::join_all((0..2).map(|i| {
-            start(new_machines[i].config(&format!("n{i}"), static_bootstrap(&new_machines)))
-        }))
-        .await;
+    let nodes = futures::future::join_all((0..2).map(|i| {
+        start(new_machines[i].settings(&format!("n{i}"), static_bootstrap(&new_machines)))
+    }))
+    .await;
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
 
     // The third node starts without a backup, and then with a different one.
     let hash = verify_backup(&file).hash;
     let error =
-        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
+        run_until_error(new_machines[2].settings("n2", static_bootstrap(&new_machines))).await;
     assert!(
         error.contains("this node starts without a backup"),
         "{error}"
@@ -187,7 +186,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
     place_restore_file(&other_file, &new_machines[2]);
     let error =
-        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
+        run_until_error(new_machines[2].settings("n2", static_bootstrap(&new_machines))).await;
     assert!(
         error.contains("restore the same backup on every member"),
         "{error}"
@@ -196,7 +195,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     // The node gets the right backup, and later loses its disk.
     std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
     place_restore_file(&file, &new_machines[2]);
-    let third = start(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
+    let third = start(new_machines[2].settings("n2", static_bootstrap(&new_machines))).await;
     // Until a member has published its client URLs, the others cannot know that it had any data.
     wait_until_ready(&new_machines[2].client_address).await;
     assert_eq!(third.get("a").await.unwrap(), "1");
@@ -204,7 +203,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
 
     std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
     let error =
-        run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
+        run_until_error(new_machines[2].settings("n2", static_bootstrap(&new_machines))).await;
     assert!(error.contains("its data directory is lost"), "{error}");
     stop_all(nodes).await;
 }
@@ -216,8 +215,8 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
     let other_file = small_backup(&root.path().join("b"), "2").await;
     for (case, third_backup) in [("none", None), ("other", Some(&other_file))] {
         let new_machines = create_machines(&root.path().join(case), 3);
-        let config =
-            |i: usize| new_machines[i].config(&format!("n{i}"), static_bootstrap(&new_machines));
+        let settings =
+            |i: usize| new_machines[i].settings(&format!("n{i}"), static_bootstrap(&new_machines));
         place_restore_file(&file, &new_machines[0]);
         place_restore_file(&file, &new_machines[1]);
         if let Some(file) = third_backup {
@@ -226,7 +225,7 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
 
         // The third member is opened but not started: it answers the others' requests, but does not
         // contact them, so it does not notice the mismatch and exit.
-        let _third = Running::open(config(2)).await.unwrap();
+        let _third = Running::open(settings(2)).await.unwrap();
         // The second member starts only once the first has noticed the mismatch.
         let start_second = async {
             wait_for_readyz_message(
@@ -234,9 +233,9 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
                 &new_machines[0].client_address,
             )
             .await;
-            start(config(1)).await
+            start(settings(1)).await
         };
-        let (first, second) = tokio::join!(start(config(0)), start_second);
+        let (first, second) = tokio::join!(start(settings(0)), start_second);
         assert_eq!(first.get("a").await.unwrap(), "1", "{case}");
         stop_all(vec![first, second]).await;
     }
@@ -251,7 +250,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
     // A backup is rejected on a node that does not create a cluster from a static list.
     place_restore_file(&file, &new_machines[0]);
     let error =
-        run_until_error(new_machines[0].config("n0", dynamic_bootstrap(&new_machines, 2))).await;
+        run_until_error(new_machines[0].settings("n0", dynamic_bootstrap(&new_machines, 2))).await;
     assert!(
         error.contains("start them with --initial-cluster"),
         "{error}"
@@ -259,7 +258,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
 
     // It is also rejected in a data directory that has been used before.
     start(
-        new_machines[1].config(
+        new_machines[1].settings(
             "n1",
             Bootstrap::Static {
                 members: [(
@@ -277,7 +276,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
     .await;
     place_restore_file(&file, &new_machines[1]);
     let error =
-        run_until_error(new_machines[1].config("n1", static_bootstrap(&new_machines))).await;
+        run_until_error(new_machines[1].settings("n1", static_bootstrap(&new_machines))).await;
     assert!(error.contains("has been used before"), "{error}");
 
     // A backup with one flipped bit is rejected.
@@ -285,7 +284,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
     damaged[300] ^= 1;
     place_restore_file(&damaged, &new_machines[0]);
     let error =
-        run_until_error(new_machines[0].config("n0", static_bootstrap(&new_machines))).await;
+        run_until_error(new_machines[0].settings("n0", static_bootstrap(&new_machines))).await;
     assert!(error.contains("cannot be restored"), "{error}");
 }
 
@@ -299,9 +298,9 @@ async fn wrong_flag_can_be_corrected_while_waiting_to_bootstrap() {
     new_machines
         .iter()
         .for_each(|machine| place_restore_file(&file, machine));
-    let config = |i: usize, bootstrap| new_machines[i].config(&format!("n{i}"), bootstrap);
+    let settings = |i: usize, bootstrap| new_machines[i].settings(&format!("n{i}"), bootstrap);
     let mut nodes = futures::future::join_all(
-        (0..2).map(|i| start(config(i, static_bootstrap(&new_machines)))),
+        (0..2).map(|i| start(settings(i, static_bootstrap(&new_machines)))),
     )
     .await;
 
@@ -313,9 +312,9 @@ async fn wrong_flag_can_be_corrected_while_waiting_to_bootstrap() {
         token: "wrong".to_owned(),
         existing: false,
     };
-    run_until_foreign_cluster_is_detected(&new_machines[2], config(2, wrong_token)).await;
+    run_until_foreign_cluster_is_detected(&new_machines[2], settings(2, wrong_token)).await;
 
-    nodes.push(start(config(2, static_bootstrap(&new_machines))).await);
+    nodes.push(start(settings(2, static_bootstrap(&new_machines))).await);
     assert_eq!(nodes[2].get("a").await.unwrap(), "1");
     nodes[2].put("a", "2").await;
     wait_for_equal_hashes(&nodes).await;
@@ -383,7 +382,7 @@ async fn the_timeline_keeps_the_backups_of_a_node_that_is_gone() {
 
     // A restarted node has lost its timeline, and learns of the backup again from its peers.
     nodes.remove(1).stop().await;
-    nodes.push(start(machines[1].config("n1", static_bootstrap(&machines))).await);
+    nodes.push(start(machines[1].settings("n1", static_bootstrap(&machines))).await);
     wait_for_backup_event(&machines[1]).await;
 
     // The backup is still reported after the node that made it has stopped.

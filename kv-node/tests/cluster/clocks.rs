@@ -20,18 +20,18 @@ fn env_with_frozen_clock(unix_ms: u64) -> Env {
 async fn the_leader_corrects_the_time_of_a_follower() {
     let root = tempfile::tempdir().unwrap();
     let machines = ["n0", "n1"].map(|name| Machine::new(root.path(), name));
-    let leader_config = machines[0].config("n0", static_bootstrap(&machines[..1]));
-    let leader = start_with_env(env_with_frozen_clock(LEADER_TIME_MS), leader_config).await;
+    let leader_settings = machines[0].settings("n0", static_bootstrap(&machines[..1]));
+    let leader = start_with_env(env_with_frozen_clock(LEADER_TIME_MS), leader_settings).await;
 
     let expected_members = 1;
     // The long election timeout keeps this node a follower.
-    let follower_config = Config {
+    let follower_settings = Settings {
         election_timeout_ms: 50_000,
-        ..machines[1].config("n1", dynamic_bootstrap(&machines[..1], expected_members))
+        ..machines[1].settings("n1", dynamic_bootstrap(&machines[..1], expected_members))
     };
     let follower = start_with_env(
         env_with_frozen_clock(LEADER_TIME_MS + DAY_MS),
-        follower_config,
+        follower_settings,
     )
     .await;
 

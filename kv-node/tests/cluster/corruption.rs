@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kv_core::AlarmKind;
-use kv_node::internals::open_store;
+use kv_node::open_store;
 
 use super::*;
 
@@ -71,11 +71,11 @@ async fn start_with_forged_member(
     forged_checks: CorruptionChecks,
 ) -> Vec<TestNode> {
     let machines = create_machines(root, 3);
-    let config = |i: usize, checks| Config {
+    let settings = |i: usize, checks| Settings {
         corruption_checks: checks,
-        ..machines[i].config(&format!("n{i}"), static_bootstrap(&machines))
+        ..machines[i].settings(&format!("n{i}"), static_bootstrap(&machines))
     };
-    let started = (0..3).map(|i| start(config(i, healthy_checks)));
+    let started = (0..3).map(|i| start(settings(i, healthy_checks)));
     let mut nodes = futures::future::join_all(started).await;
 
     for value in values_of_a(history_mib) {
@@ -85,8 +85,11 @@ async fn start_with_forged_member(
     wait_for_equal_hashes(&nodes).await;
 
     nodes.pop().unwrap().stop().await;
-    let test_node =
-        start_with_env(env_with_forged_store(history_mib), config(2, forged_checks)).await;
+    let test_node = start_with_env(
+        env_with_forged_store(history_mib),
+        settings(2, forged_checks),
+    )
+    .await;
     // An empty store has revision 1, and each put has added one.
     assert_eq!(test_node.node.store().revision(), 3 + history_mib as i64);
     nodes.push(test_node);

@@ -137,7 +137,7 @@ async fn run_until_it_serves(launcher: &Launcher, index: usize, key: &str, expec
     let mut settings = launcher.settings(index);
     // The node waits ten election timeouts for the missing value before it replaces its store.
     settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS;
-    let run = kv_node::internals::run(settings, launcher.env(index), wait_for_value);
+    let run = kv_node::run_node(settings, launcher.env(index), wait_for_value);
     Box::pin(run).await.unwrap();
 }
 

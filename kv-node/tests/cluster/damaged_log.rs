@@ -83,7 +83,7 @@ async fn run_until_failure(launcher: &Launcher, index: usize) -> String {
     let mut settings = launcher.settings(index);
     // Before it exits, the node waits ten election timeouts for a quorum of the others.
     settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS;
-    let run = kv_node::internals::run(settings, launcher.env(index), std::future::pending());
+    let run = kv_node::run_node(settings, launcher.env(index), std::future::pending());
     let result = tokio::time::timeout(TEST_TIMEOUT, Box::pin(run)).await;
     format_with_causes(&result.expect("the node stops").unwrap_err())
 }
@@ -214,7 +214,7 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
                 .iter()
                 .all(|member| member.id != old_id && !member.is_learner)
     });
-    let run = kv_node::internals::run(launcher.settings(2), launcher.env(2), stop_when_replaced);
+    let run = kv_node::run_node(launcher.settings(2), launcher.env(2), stop_when_replaced);
     Box::pin(run).await.unwrap();
 
     assert!(

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_node::{
-    TokenKind,
-    internals::{Attempt, Member, Network, Proposal, decode, dial},
-};
+use kv_node::{Attempt, Member, Network, Proposal, TokenKind, decode, dial};
 use kv_proto::{
     etcdserverpb::{
         AuthUserChangePasswordRequest, AuthenticateRequest, MemberAddRequest, PutRequest,
@@ -362,7 +359,7 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
     let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
-    let test_node = start(machine.config("n0", bootstrap)).await;
+    let test_node = start(machine.settings("n0", bootstrap)).await;
     test_node.put("first", "").await;
 
     let identity = test_node.node.identity();
@@ -478,9 +475,9 @@ async fn node_without_private_key_cannot_issue_tokens() {
     };
 
     let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
-    let test_node = start(Config {
+    let test_node = start(Settings {
         auth,
-        ..machine.config("n0", bootstrap)
+        ..machine.settings("n0", bootstrap)
     })
     .await;
     test_node.put("first", "").await;

@@ -10,8 +10,7 @@ use std::sync::{
 
 use axum::{Router, body::Body, routing::get};
 use kv_node::{
-    Change, ProposeError,
-    internals::{ApiError, Attempt, ControlClient, Member, Network, decode, dial},
+    ApiError, Attempt, Change, ControlClient, Member, Network, ProposeError, decode, dial,
 };
 use kv_proto::peer::ProposeRequest;
 use serde_json::{Value, json};
@@ -102,7 +101,7 @@ async fn unknown_member_field_is_preserved() {
 
     // The field survives the installation of the snapshot, and another restart.
     let restart =
-        || start(machines[lagging].config(&format!("n{lagging}"), static_bootstrap(&machines)));
+        || start(machines[lagging].settings(&format!("n{lagging}"), static_bootstrap(&machines)));
     nodes.push(restart().await);
     wait_for_equal_hashes(&nodes).await;
     nodes.pop().unwrap().stop().await;
@@ -133,7 +132,7 @@ async fn control_calls_work_with_release_0_1_0() {
         Machine::new(root.path(), "n0"),
         Machine::new(root.path(), "n1"),
     ];
-    let test_node = start(machines[0].config("n0", static_bootstrap(&machines[..1]))).await;
+    let test_node = start(machines[0].settings("n0", static_bootstrap(&machines[..1]))).await;
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
     let hello = hello.unwrap().bytes().await.unwrap();
 
@@ -165,7 +164,7 @@ async fn leader_rejects_unknown_command() {
     let root = tempfile::tempdir().unwrap();
     let machine = Machine::new(root.path(), "n0");
     let bootstrap = static_bootstrap(std::slice::from_ref(&machine));
-    let test_node = start(machine.config("n0", bootstrap)).await;
+    let test_node = start(machine.settings("n0", bootstrap)).await;
     test_node.put("a", "1").await;
 
     let identity = test_node.node.identity();
@@ -253,8 +252,8 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     let root = tempfile::tempdir().unwrap();
     let machines = ["n0", "n1", "n2"].map(|name| Machine::new(root.path(), name));
     let bootstrap = static_bootstrap(&machines[..2]);
-    let first = start(machines[0].config("n0", bootstrap.clone()));
-    let second = start(machines[1].config("n1", bootstrap.clone()));
+    let first = start(machines[0].settings("n0", bootstrap.clone()));
+    let second = start(machines[1].settings("n1", bootstrap.clone()));
     let (first, second) = tokio::join!(first, second);
     let learner = first.add_learner(&machines[2].peer_address).await;
 
@@ -284,7 +283,7 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
     let second = start_with_env(
         env_with_format_3_store(),
-        machines[1].config("n1", bootstrap),
+        machines[1].settings("n1", bootstrap),
     )
     .await;
     second.put("a", "1").await;

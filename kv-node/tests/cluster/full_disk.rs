@@ -77,8 +77,12 @@ impl FullDiskFixture {
         };
 
         let (stop, stopped) = oneshot::channel::<()>();
-        let config = machines[0].config("n0", static_bootstrap(&machines));
-        let node_task = tokio::spawn(run_node(config, env, async move { stopped.await.unwrap() }));
+        let settings = machines[0].settings("n0", static_bootstrap(&machines));
+        let node_task = tokio::spawn(run_node(
+            settings,
+            env,
+            async move { stopped.await.unwrap() },
+        ));
         FullDiskFixture {
             disk,
             rest: RestClient {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Json, Router, routing::get};
-use kv_node::internals::{ControlClient, MemberRequest, MemberResponse, ProtocolRange, dial};
+use kv_node::{ControlClient, MemberRequest, MemberResponse, ProtocolRange, dial};
 
 use super::{formats::serve_legacy_peer, *};
 
@@ -26,17 +26,17 @@ async fn a_name_or_an_address_that_is_taken_is_refused() {
     test_node.put("a", "1").await;
 
     let name_error =
-        run_until_error(machines[1].config("n0", join_bootstrap(&[&machines[0]]))).await;
+        run_until_error(machines[1].settings("n0", join_bootstrap(&[&machines[0]]))).await;
     assert!(
         name_error.contains("member \"n0\"") && name_error.contains("is alive at"),
         "{name_error}"
     );
 
-    let config_with_taken_address = Config {
+    let settings_with_taken_address = Settings {
         peer_urls: vec![format!("http://{}", machines[0].peer_address)],
-        ..machines[2].config("n2", join_bootstrap(&[&machines[0]]))
+        ..machines[2].settings("n2", join_bootstrap(&[&machines[0]]))
     };
-    let address_error = run_until_error(config_with_taken_address).await;
+    let address_error = run_until_error(settings_with_taken_address).await;
     assert!(
         address_error.contains("do not start a node twice"),
         "{address_error}"
@@ -64,7 +64,7 @@ async fn copy_of_a_running_members_data_is_rejected() {
     copy_files(&machines[0].dir.join("wal"), &machines[1].dir.join("wal"));
 
     let test_node = start_static_cluster(&machines[..1]).await.remove(0);
-    let error = run_until_error(machines[1].config("n0", join_bootstrap(&[&machines[0]]))).await;
+    let error = run_until_error(machines[1].settings("n0", join_bootstrap(&[&machines[0]]))).await;
     assert!(error.contains("a member must not run twice"), "{error}");
     test_node.stop().await;
 }
@@ -77,9 +77,9 @@ async fn initial_member_without_log_remembers_its_cluster() {
 
     // `Running::open` serves the peer port, but does not start Raft. The second member therefore
     // answers the first one, which finds a majority but no leader.
-    let second = Running::open(machines[1].config("n1", static_bootstrap(&machines)));
+    let second = Running::open(machines[1].settings("n1", static_bootstrap(&machines)));
     let mut second = second.await.unwrap();
-    let first = start(machines[0].config("n0", static_bootstrap(&machines))).await;
+    let first = start(machines[0].settings("n0", static_bootstrap(&machines))).await;
     let original_identity = first.node.identity();
     first.stop().await;
 
@@ -97,7 +97,7 @@ async fn initial_member_without_log_remembers_its_cluster() {
     }
 
     // These flags name only the node itself, yet it must return to its original cluster.
-    let first = start(machines[0].config("n0", static_bootstrap(&machines[..1]))).await;
+    let first = start(machines[0].settings("n0", static_bootstrap(&machines[..1]))).await;
     assert_eq!(
         first.node.identity().cluster_id,
         original_identity.cluster_id
@@ -130,7 +130,7 @@ async fn a_node_does_not_choose_between_two_clusters() {
     let second = start_static_cluster(&machines[1..2]).await.remove(0);
 
     let error =
-        run_until_error(machines[2].config("n2", join_bootstrap(&[&machines[0], &machines[1]])))
+        run_until_error(machines[2].settings("n2", join_bootstrap(&[&machines[0], &machines[1]])))
             .await;
     assert!(error.contains("there are two clusters"), "{error}");
     first.stop().await;
@@ -188,7 +188,7 @@ async fn incompatible_protocol_versions_reject_each_other() {
     // The fake member serves JSON over HTTP, as the peer port of release 0.1.0 does.
     let server = serve_legacy_peer(&machines[1].peer_address, router).await;
 
-    let error = run_until_error(machines[2].config("n2", join_bootstrap(&[&machines[1]]))).await;
+    let error = run_until_error(machines[2].settings("n2", join_bootstrap(&[&machines[1]]))).await;
     assert!(
         error.contains("upgrade all nodes one release at a time"),
         "{error}"

@@ -19,17 +19,17 @@ async fn oversized_log_is_purged_except_for_its_tail() {
     const LOG_BYTES_MAX: u64 = 8 << 20;
     let root = tempfile::tempdir().unwrap();
     let machines = [Machine::new(root.path(), "n0")];
-    let config = Config {
+    let settings = Settings {
         snapshot_count: 1_000_000,
         log_bytes_max: LOG_BYTES_MAX,
-        ..machines[0].config("n0", static_bootstrap(&machines))
+        ..machines[0].settings("n0", static_bootstrap(&machines))
     };
     let small_segments = |options| kv_wal::Options {
         segment_bytes: 1 << 20,
         max_record_bytes: 512 << 10,
         ..options
     };
-    let start = || start_with_log_options(config.clone(), small_segments);
+    let start = || start_with_log_options(settings.clone(), small_segments);
 
     let test_node = start().await;
     let value = "v".repeat(VALUE_BYTES);
@@ -59,7 +59,7 @@ async fn oversized_log_is_purged_except_for_its_tail() {
 
 /// Starts a node whose log is opened with options that `adjust` has changed.
 async fn start_with_log_options(
-    config: Config,
+    settings: Settings,
     adjust: impl Fn(kv_wal::Options) -> kv_wal::Options + Send + Sync + 'static,
 ) -> TestNode {
     let real_env = Env::real();
@@ -68,7 +68,7 @@ async fn start_with_log_options(
         log: Arc::new(move |dir, options| open_log(dir, adjust(options))),
         ..real_env
     };
-    start_with_env(env, config).await
+    start_with_env(env, settings).await
 }
 
 /// A failed disk may never respond again. A quorum does not need the leader's own log, but waiting
@@ -87,11 +87,11 @@ async fn leader_with_stalled_disk_transfers_leadership() {
             let stalled = stalled.clone();
             // The leader transfers leadership once its disk has stalled for three election
             // timeouts. A timeout below one second would not shorten that wait.
-            let config = Config {
+            let settings = Settings {
                 election_timeout_ms: 1000,
-                ..machine.config(&format!("n{i}"), bootstrap.clone())
+                ..machine.settings(&format!("n{i}"), bootstrap.clone())
             };
-            start_with_log_options(config, move |options| {
+            start_with_log_options(settings, move |options| {
                 let stalled = stalled.clone();
                 let original_on_sync = options.on_sync.clone();
                 // The log calls this hook after each sync, so blocking here imitates a hung disk.
@@ -146,11 +146,11 @@ impl Drop for DiskStall<'_> {
     }
 }
 
-async fn start_single_node(root: &Path, adjust: impl FnOnce(&mut Config)) -> TestNode {
+async fn start_single_node(root: &Path, adjust: impl FnOnce(&mut Settings)) -> TestNode {
     let machines = [Machine::new(root, "n0")];
-    let mut config = machines[0].config("n0", static_bootstrap(&machines));
-    adjust(&mut config);
-    start(config).await
+    let mut settings = machines[0].settings("n0", static_bootstrap(&machines));
+    adjust(&mut settings);
+    start(settings).await
 }
 
 /// The node runs a shell command after each backup, here to copy it. The first run fails on
@@ -176,7 +176,8 @@ async fn backups_are_saved_on_schedule() {
         kept: retained_backups,
         command: Some(command),
     };
-    let test_node = start_single_node(root.path(), |config| config.backups = Some(schedule)).await;
+    let test_node =
+        start_single_node(root.path(), |settings| settings.backups = Some(schedule)).await;
 
     let list_backups = |dir: &Path| -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(dir) else {
@@ -209,7 +210,7 @@ async fn backups_are_saved_on_schedule() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
     let root = tempfile::tempdir().unwrap();
-    let test_node = start_single_node(root.path(), |config| config.quota_bytes = 100_000).await;
+    let test_node = start_single_node(root.path(), |settings| settings.quota_bytes = 100_000).await;
     let large = "v".repeat(60_000);
     test_node.put("a", &large).await;
     test_node.put("b", &large).await;
@@ -266,7 +267,8 @@ async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
 async fn history_is_compacted_automatically() {
     let root = tempfile::tempdir().unwrap();
     let period = Retention::Period(Duration::from_millis(500));
-    let test_node = start_single_node(root.path(), |config| config.retention = Some(period)).await;
+    let test_node =
+        start_single_node(root.path(), |settings| settings.retention = Some(period)).await;
 
     test_node.put("a", "1").await;
     let first_revision = test_node.node.store().revision();

@@ -2,10 +2,11 @@
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/membership.rs`.
 
-use kv_node::{Change, ChangeError, Changed, Refusal};
+use kv_node::{
+    Change, ChangeError, Changed, ControlClient, MemberRequest, MemberResponse, ProtocolRange,
+    Refusal, dial,
+};
 use kv_proto::etcdserverpb::{MoveLeaderRequest, maintenance_client::MaintenanceClient};
-
-use kv_node::internals::{self, Settings};
 
 use super::{
     auth::{Client, enable_auth},
@@ -96,7 +97,7 @@ async fn learners_stay_learners_until_they_are_promoted() {
         Refusal::TooManyLearners
     );
 
-    nodes.push(start(machines[1].config("n1", existing_cluster_bootstrap(&machines[..2]))).await);
+    nodes.push(start(machines[1].settings("n1", existing_cluster_bootstrap(&machines[..2]))).await);
     assert_eq!(nodes[1].id(), added.id);
     assert!(nodes[1].node.status().is_learner);
 
@@ -147,9 +148,7 @@ async fn a_node_with_another_token_stays_out_and_can_start_its_own_cluster() {
     let member = start_static_cluster(&machines[..1]).await.remove(0);
     member.put("a", "1").await;
 
-    let mut settings: Settings = machines[1]
-        .config("n1", existing_cluster_bootstrap(&machines))
-        .into();
+    let mut settings = machines[1].settings("n1", existing_cluster_bootstrap(&machines));
     settings.cluster_token = Some("other".to_owned());
     let error = run_until_error(settings).await;
     assert!(
@@ -172,15 +171,15 @@ async fn a_fixed_cluster_with_authentication_admits_only_nodes_that_were_added()
     member.put("a", "1").await;
     enable_auth(&Client::new(&machines[0])).await;
 
-    let config = || machines[1].config("n1", existing_cluster_bootstrap(&machines));
-    let error = run_until_error(config()).await;
+    let settings = || machines[1].settings("n1", existing_cluster_bootstrap(&machines));
+    let error = run_until_error(settings()).await;
     assert!(error.contains("the cluster has authentication"), "{error}");
 
     // A node of an earlier release asks to join without checking first whether it may.
-    let client = internals::ControlClient::new(std::sync::Arc::new(internals::dial), None);
+    let client = ControlClient::new(std::sync::Arc::new(dial), None);
     let leader_url = format!("http://{}", machines[0].peer_address);
-    let mut request = internals::MemberRequest {
-        speaks: internals::ProtocolRange::CURRENT,
+    let mut request = MemberRequest {
+        speaks: ProtocolRange::CURRENT,
         cluster_id: member.node.identity().cluster_id,
         node_id: 77,
         member: Default::default(),
@@ -190,14 +189,14 @@ async fn a_fixed_cluster_with_authentication_admits_only_nodes_that_were_added()
     request.member.name = "earlier".to_owned();
     let response = client.announce_member(&leader_url, &request).await.unwrap();
     assert!(
-        matches!(response, internals::MemberResponse::Refused(_)),
+        matches!(response, MemberResponse::Refused(_)),
         "{response:?}"
     );
     assert_eq!(member.node.members().len(), 1);
 
     let is_learner = true;
     let added = member.add_member(&machines[1], is_learner).await.unwrap();
-    let learner = start(config()).await;
+    let learner = start(settings()).await;
     assert_eq!(learner.id(), added.id);
     stop_all(vec![member, learner]).await;
 }

@@ -10,10 +10,10 @@ fn peer_urls_for(address: &str) -> Vec<String> {
 
 /// The configuration of the first start of node `i`, except for the address to listen on. It is
 /// stale because it still advertises the peer URL from before the `member update`.
-fn stale_config(machines: &[Machine], i: usize, listen: &str) -> Config {
-    Config {
+fn stale_settings(machines: &[Machine], i: usize, listen: &str) -> Settings {
+    Settings {
         listen_peer: vec![listen.to_owned().into()],
-        ..machines[i].config(&format!("n{i}"), static_bootstrap(machines))
+        ..machines[i].settings(&format!("n{i}"), static_bootstrap(machines))
     }
 }
 
@@ -64,15 +64,15 @@ async fn assert_all_serve(nodes: &[TestNode], addresses: &[String], value: &str)
 
 /// Restarts a node, and waits until the cluster has its new member record. To make that visible,
 /// the node gets a new zone, which must appear in the member list in its `identity.json`.
-async fn restart(nodes: &mut Vec<TestNode>, i: usize, config: Config, zone_prefix: &str) {
+async fn restart(nodes: &mut Vec<TestNode>, i: usize, settings: Settings, zone_prefix: &str) {
     nodes.remove(i).stop().await;
-    let dir = config.data_dir.clone();
+    let dir = settings.data_dir.clone();
     let zone = format!("{zone_prefix}-{i}");
-    let config = Config {
+    let settings = Settings {
         zone: zone.clone(),
-        ..config
+        ..settings
     };
-    nodes.insert(i, start(config).await);
+    nodes.insert(i, start(settings).await);
     wait_until("it has announced itself", || {
         read_identity(&dir).contains(&zone)
     })
@@ -106,7 +106,7 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     restart(
         &mut nodes,
         0,
-        stale_config(&machines, 0, &machines[0].peer_address),
+        stale_settings(&machines, 0, &machines[0].peer_address),
         "in-place",
     )
     .await;
@@ -114,7 +114,13 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
 
     // The members move to their new addresses one at a time.
     for (i, address) in addresses.iter().enumerate() {
-        restart(&mut nodes, i, stale_config(&machines, i, address), "moved").await;
+        restart(
+            &mut nodes,
+            i,
+            stale_settings(&machines, i, address),
+            "moved",
+        )
+        .await;
     }
     wait_until_all_moved(&machines).await;
     assert_all_serve(&nodes, &addresses, "moved").await;
@@ -122,11 +128,11 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     // A peer URL flag that the operator changes after the update is not stale, and takes effect.
     let mut addresses = addresses;
     addresses[1] = free_address();
-    let config = Config {
+    let settings = Settings {
         peer_urls: peer_urls_for(&addresses[1]),
-        ..stale_config(&machines, 1, &addresses[1])
+        ..stale_settings(&machines, 1, &addresses[1])
     };
-    restart(&mut nodes, 1, config, "by-flag").await;
+    restart(&mut nodes, 1, settings, "by-flag").await;
     assert_all_serve(&nodes, &addresses, "moved by its flag").await;
     stop_all(nodes).await;
 }
@@ -141,7 +147,7 @@ async fn all_members_move_at_once_after_their_updates() {
     assert_all_serve(&nodes, &addresses, "updated").await;
     stop_all(nodes).await;
 
-    let started = (0..3).map(|i| start(stale_config(&machines, i, &addresses[i])));
+    let started = (0..3).map(|i| start(stale_settings(&machines, i, &addresses[i])));
     let nodes = futures::future::join_all(started).await;
     wait_until_all_moved(&machines).await;
     assert_all_serve(&nodes, &addresses, "moved").await;

@@ -12,13 +12,13 @@ async fn first_member_list_includes_the_local_client_urls() {
     let machines = create_machines(root.path(), 4);
     let bootstrap_expect = 3;
     let start_and_check_member_list = async |i: usize| {
-        let mut config = machines[i].config(
+        let mut settings = machines[i].settings(
             &format!("n{i}"),
             dynamic_bootstrap(&machines, bootstrap_expect),
         );
-        config.limits.request_timeout = TEST_TIMEOUT;
-        config.election_timeout_ms = 2000;
-        let test_node = start(config).await;
+        settings.limits.request_timeout = TEST_TIMEOUT;
+        settings.election_timeout_ms = 2000;
+        let test_node = start(settings).await;
 
         let url = format!("http://{}", machines[i].client_address);
         let mut cluster = ClusterClient::connect(url.clone()).await.unwrap();

@@ -81,7 +81,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     run_recover(&recover_args(&survivors, &lost, Some(&new_machine))).unwrap();
 
     // The new member starts with the flags of the survivor, even on another machine.
-    let start_new = || start(new_machine.config("n1", static_bootstrap(&machines)));
+    let start_new = || start(new_machine.settings("n1", static_bootstrap(&machines)));
     let test_node = start_new().await;
     assert_ne!(test_node.node.identity().cluster_id, old_cluster_id);
     assert_eq!(test_node.get("early").await.unwrap(), "1");
@@ -102,7 +102,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     test_node.stop().await;
 
     // A running member of the old cluster does not prevent the new cluster from starting.
-    let old_node = start(machines[0].config("n0", static_bootstrap(&machines))).await;
+    let old_node = start(machines[0].settings("n0", static_bootstrap(&machines))).await;
     let test_node = start_new().await;
     old_node.stop().await;
     assert_eq!(test_node.get("after").await.unwrap(), "2");
@@ -118,7 +118,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     let joining = others
         .iter()
         .enumerate()
-        .map(|(i, machine)| start(machine.config(&format!("o{i}"), join_new_cluster.clone())));
+        .map(|(i, machine)| start(machine.settings(&format!("o{i}"), join_new_cluster.clone())));
     let mut nodes = futures::future::join_all(joining).await;
     nodes.push(test_node);
     wait_until("three voters", || {
@@ -128,7 +128,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     wait_for_equal_hashes(&nodes).await;
 
     // A node that returns with its old data is fenced.
-    let fenced_error = run_until_error(machines[3].config("n3", join_new_cluster.clone())).await;
+    let fenced_error = run_until_error(machines[3].settings("n3", join_new_cluster.clone())).await;
     assert!(
         fenced_error.contains("cluster was replaced"),
         "{fenced_error}"
@@ -144,9 +144,9 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
         Some(&new_machine),
     ))
     .unwrap();
-    let test_node = start(new_machine.config("n3", static_bootstrap(&machines))).await;
+    let test_node = start(new_machine.settings("n3", static_bootstrap(&machines))).await;
     assert_eq!(test_node.get("after").await, None);
-    let second_cluster_error = run_until_error(others[0].config("o0", join_new_cluster)).await;
+    let second_cluster_error = run_until_error(others[0].settings("o0", join_new_cluster)).await;
     assert!(
         second_cluster_error.contains("cluster was replaced"),
         "{second_cluster_error}"
@@ -195,7 +195,7 @@ async fn recovery_keeps_unacknowledged_log_entries() {
     .unwrap();
 
     let test_node =
-        start(new_machine.config(&format!("n{leader}"), static_bootstrap(&machines))).await;
+        start(new_machine.settings(&format!("n{leader}"), static_bootstrap(&machines))).await;
     assert_eq!(test_node.get("a").await.unwrap(), "1");
     assert!(outcome.is_err());
     assert_eq!(test_node.get("b").await.is_some(), was_appended);

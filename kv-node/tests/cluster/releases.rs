@@ -1,7 +1,7 @@
 //! Members that speak different versions of the protocol, and `--compatible-with`, which limits a
 //! node to the formats and features of an older release.
 
-use kv_node::internals::{self, Formats};
+use kv_node::{Formats, run_node};
 use kv_process::internals::format_with_causes;
 use kv_store::internals::format as store_format;
 
@@ -162,7 +162,7 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     nodes.remove(2).stop().await;
     launcher.flags[2] = compatibility_flags;
     let settings = launcher.settings(2);
-    let result = internals::run(settings.clone(), settings.env(), std::future::pending()).await;
+    let result = run_node(settings.clone(), settings.env(), std::future::pending()).await;
     let message = format_with_causes(&result.unwrap_err());
     assert!(
         message.contains("which release 0.1.1 cannot open"),

@@ -16,17 +16,17 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Stops the second and the third of three nodes, and removes them from `nodes`. The directory of
-/// the third one, which has this `config`, is left as it was before its latest writes. Returns the
-/// ID of the third one.
-async fn roll_back_third_node(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
-    let dir = &config.data_dir;
-    let copy = config.data_dir.with_extension("copy");
+/// the third one, which has these `settings`, is left as it was before its latest writes. Returns
+/// the ID of the third one.
+async fn roll_back_third_node(nodes: &mut Vec<TestNode>, settings: &Settings) -> u64 {
+    let dir = &settings.data_dir;
+    let copy = settings.data_dir.with_extension("copy");
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     copy_dir(dir, &copy);
 
     // With the second node down, a write needs the acknowledgement of the third.
-    let third = start(config.clone()).await;
+    let third = start(settings.clone()).await;
     nodes.pop().unwrap().stop().await;
     wait_until("the first node leads", || {
         nodes[0].is_leader() || third.is_leader()
@@ -51,9 +51,9 @@ async fn roll_back_third_node(nodes: &mut Vec<TestNode>, config: &Config) -> u64
 }
 
 /// Runs a node that must exit because the data of the member with this ID is an older copy.
-async fn assert_exits_as_rolled_back(config: Config, id: u64) {
+async fn assert_exits_as_rolled_back(settings: Settings, id: u64) {
     let run = Box::pin(kv_node::run_node(
-        config,
+        settings,
         Env::real(),
         std::future::pending(),
     ));
@@ -70,24 +70,25 @@ async fn assert_exits_as_rolled_back(config: Config, id: u64) {
 async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
-    let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
-    let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
-    let id = roll_back_third_node(&mut nodes, &config(2)).await;
+    let settings =
+        |i: usize| machines[i].settings(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
+    let mut nodes = futures::future::join_all((0..3).map(|i| start(settings(i)))).await;
+    let id = roll_back_third_node(&mut nodes, &settings(2)).await;
 
     // With `--initial-cluster`, the node exits. It waits only half an election timeout for its
     // peers to report the rollback, so a long timeout keeps a slow machine from failing the test.
-    let static_config = Config {
+    let static_settings = Settings {
         election_timeout_ms: 2 * TEST_TIMEOUT.as_millis() as u64,
-        ..machines[2].config("n2", existing_cluster_bootstrap(&machines))
+        ..machines[2].settings("n2", existing_cluster_bootstrap(&machines))
     };
-    assert_exits_as_rolled_back(static_config.clone(), id).await;
+    assert_exits_as_rolled_back(static_settings.clone(), id).await;
 
     // With `--join`, the node would replace itself, but that needs a quorum of the others, and the
     // second node is down. It exits after ten election timeouts, which are kept short here.
-    let without_quorum = Config {
+    let without_quorum = Settings {
         heartbeat_interval_ms: 25,
         election_timeout_ms: 100,
-        ..config(2)
+        ..settings(2)
     };
     assert_exits_as_rolled_back(without_quorum, id).await;
     assert!(
@@ -95,10 +96,10 @@ async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
         "even old data may be needed"
     );
 
-    nodes.push(start(config(1)).await);
+    nodes.push(start(settings(1)).await);
     nodes[0].put("with", "a quorum").await;
     // With a static list, only the operator may replace the member.
-    assert_exits_as_rolled_back(static_config, id).await;
+    assert_exits_as_rolled_back(static_settings, id).await;
 
     // With `--join` and a quorum, the node joins as a new member. `run_node` returns once the
     // future `replaced` completes.
@@ -109,10 +110,10 @@ async fn rolled_back_member_replaces_itself_once_the_others_have_a_quorum() {
                 .iter()
                 .all(|member| member.id != id && !member.is_learner)
     });
-    Box::pin(kv_node::run_node(config(2), Env::real(), replaced))
+    Box::pin(kv_node::run_node(settings(2), Env::real(), replaced))
         .await
         .unwrap();
-    nodes.push(start(config(2)).await);
+    nodes.push(start(settings(2)).await);
     assert_eq!(nodes[2].get("after").await.unwrap(), "the copy");
     stop_all(nodes).await;
 }

@@ -1,19 +1,15 @@
 //! Starts the nodes of a cluster, each from flags, settings and an environment that the test can
 //! change.
 
-use clap::{Args as _, FromArgMatches as _};
 use futures::future::{BoxFuture, join_all};
-use kv_node::{
-    Env,
-    cli::Args,
-    internals::{self, Settings},
-};
+use kv_node::{Env, Settings, cli::Args};
 use tempfile::TempDir;
 
 use super::{
     Machine, TestNode, create_machines,
     machine::{
         CLUSTER_TOKEN, ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, QUOTA_BYTES, SNAPSHOT_COUNT,
+        parse_args,
     },
     network::{TestNetwork, peer_port},
     start_with_env,
@@ -116,13 +112,7 @@ impl Launcher {
             &self.flags[index],
         ]
         .concat();
-
-        let command = Args::augment_args(clap::Command::new("node"));
-        let matches = command
-            .no_binary_name(true)
-            .args_override_self(true)
-            .try_get_matches_from(flags);
-        Args::from_arg_matches(&matches.unwrap_or_else(|error| panic!("{error}"))).unwrap()
+        parse_args(flags)
     }
 
     fn bootstrap_flags(&self) -> [String; 2] {
@@ -152,7 +142,7 @@ impl Launcher {
     /// The settings for the next start of a node. They also depend on the flags that earlier
     /// starts have persisted in its data directory.
     pub(crate) fn settings(&self, index: usize) -> Settings {
-        let mut settings = internals::settings(self.args(index)).unwrap();
+        let mut settings = self.args(index).into_settings().unwrap();
         self.settings_adjustments
             .iter()
             .for_each(|adjust| adjust(index, &mut settings));

@@ -3,10 +3,10 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use kv_node::{AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Limits, Policy, Tls};
+use clap::{Args as _, FromArgMatches as _};
+use kv_node::{Bootstrap, Browsers, CorruptionChecks, Policy, Settings, Tls, cli::Args};
 
 use super::free_address;
 
@@ -39,44 +39,54 @@ impl Machine {
         }
     }
 
-    /// The public `Config` of a node on this machine, built without flags. Use it instead of
-    /// [`Launcher`](super::Launcher) if a test must choose the name or the list of members.
-    pub(crate) fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
-        Config {
+    /// The settings of a node on this machine, whatever its data directory contains. Use them
+    /// instead of [`Launcher`](super::Launcher) if a test must choose the name or the list of
+    /// members.
+    pub(crate) fn settings(&self, name: &str, bootstrap: Bootstrap) -> Settings {
+        let cluster_token = match &bootstrap {
+            Bootstrap::Static { token, .. } => Some(token.clone()),
+            Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => None,
+        };
+
+        Settings {
             name: name.to_owned(),
             data_dir: self.dir.clone(),
             listen_client: vec![self.client_address.clone().into()],
-            listen_metrics: Vec::new(),
             client_urls: vec![format!("http://{}", self.client_address)],
             listen_peer: vec![self.peer_address.clone().into()],
             peer_urls: vec![format!("http://{}", self.peer_address)],
             tls: Tls::default(),
+            cluster_token,
+            uses_discovery: !matches!(bootstrap, Bootstrap::Static { .. }),
             bootstrap,
-            zone: String::new(),
             autopilot: Policy::default(),
-            shares_data_dir: false,
-            leave_on_terminate: false,
-            max_learners: 1,
-            retention: None,
-            backups: None,
-            compacts_when_full: true,
-            ipv4_only: true,
             corruption_checks: CorruptionChecks::OFF,
             quota_bytes: QUOTA_BYTES,
             heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
             election_timeout_ms: ELECTION_TIMEOUT_MS,
             snapshot_count: SNAPSHOT_COUNT,
             log_bytes_max: 256 << 20,
-            watch_progress_interval: Duration::from_secs(600),
-            limits: Limits {
-                max_request_bytes: 1536 << 10,
-                max_txn_ops: 128,
-                request_timeout: Duration::from_secs(5),
-            },
-            auth: AuthOptions::default(),
             browsers: Browsers::default(),
+            flags_to_persist: None,
+            ..default_settings()
         }
     }
+}
+
+/// The settings of a new node without flags.
+fn default_settings() -> Settings {
+    let root = tempfile::tempdir().unwrap();
+    let data_dir = format!("--data-dir={}", root.path().join("empty").display());
+    parse_args([data_dir]).into_settings().unwrap()
+}
+
+/// Parses the flags of a node. Of a repeated flag, the last one counts.
+pub(super) fn parse_args(flags: impl IntoIterator<Item = String>) -> Args {
+    let matches = Args::augment_args(clap::Command::new("node"))
+        .no_binary_name(true)
+        .args_override_self(true)
+        .try_get_matches_from(flags);
+    Args::from_arg_matches(&matches.unwrap_or_else(|error| panic!("{error}"))).unwrap()
 }
 
 /// Bootstraps a new cluster of these machines, as `--initial-cluster` does.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use kv_node::internals::{Dial, http2_transport};
+use kv_node::{Dial, http2_transport};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,

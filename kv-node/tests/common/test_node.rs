@@ -5,10 +5,7 @@ use futures::future::{BoxFuture, join_all, maybe_done};
 use kv_core::{
     Command, Compare, CompareResult, CompareTarget, KeyValue, Op, Put, Range, Response, Txn,
 };
-use kv_node::{
-    Env, Node, ProposeError, ReadBarrierError, Running,
-    internals::{self, Settings},
-};
+use kv_node::{Env, Node, ProposeError, ReadBarrierError, Running, Settings, run_node};
 use kv_process::internals::format_with_causes;
 use tokio::time::Instant;
 
@@ -25,25 +22,21 @@ pub(crate) struct TestNode {
     pub(crate) node: Node,
 }
 
-pub(crate) fn start(settings: impl Into<Settings>) -> BoxFuture<'static, TestNode> {
+pub(crate) fn start(settings: Settings) -> BoxFuture<'static, TestNode> {
     start_with_env(Env::real(), settings)
 }
 
-pub(crate) fn start_with_env(
-    env: Env,
-    settings: impl Into<Settings>,
-) -> BoxFuture<'static, TestNode> {
-    let settings = settings.into();
+pub(crate) fn start_with_env(env: Env, settings: Settings) -> BoxFuture<'static, TestNode> {
     Box::pin(async move {
-        let mut running = Box::new(internals::open(settings).await.unwrap());
+        let mut running = Box::new(Running::open(settings).await.unwrap());
         let node = running.start(env).await.unwrap();
         TestNode { running, node }
     })
 }
 
 /// Runs a node that must end with an error, and returns the message with its causes.
-pub(crate) async fn run_until_error(settings: impl Into<Settings>) -> String {
-    let run = internals::run(settings.into(), Env::real(), std::future::pending());
+pub(crate) async fn run_until_error(settings: Settings) -> String {
+    let run = run_node(settings, Env::real(), std::future::pending());
     format_with_causes(&Box::pin(run).await.unwrap_err())
 }
 
@@ -178,7 +171,7 @@ pub(crate) async fn start_static_cluster(machines: &[Machine]) -> Vec<TestNode> 
     let started = machines
         .iter()
         .enumerate()
-        .map(|(i, machine)| start(machine.config(&format!("n{i}"), bootstrap.clone())));
+        .map(|(i, machine)| start(machine.settings(&format!("n{i}"), bootstrap.clone())));
     join_all(started).await
 }
 

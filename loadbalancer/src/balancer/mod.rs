@@ -35,7 +35,7 @@ use crate::proxy::service_health::ServiceHealth;
 use crate::response::redirect::redirect_to_https;
 use crate::routes::Routes;
 use crate::stats::reporter::Reporter;
-use crate::stats::{Certificates, MonitoredListener, PublishedPorts, ReportBuilder, Stats};
+use crate::stats::{Certificates, MonitoredListener, ReportBuilder, Stats};
 use crate::telemetry::responses::ResponseStats;
 use crate::upstream::resolve::Resolve;
 
@@ -111,7 +111,7 @@ impl Settings {
             replaced: CancellationToken::new(),
             port_count: u8::try_from(bound.ports().count()).expect("at most four"),
         };
-        let published_ports = published_ports(settings);
+        let published_ports = settings.published_ports;
         let stats = Arc::new(Stats::new(
             monitored_listeners,
             succession.draining.clone(),
@@ -162,7 +162,7 @@ fn prepare_proxy(
         port.security = Security::Either(tls);
     }
 
-    let requests_per_client = settings.newer.requests_per_client;
+    let requests_per_client = settings.requests_per_client;
     let pool = Pool::for_listener(kind, port.clients.clone())
         .with_requests_per_client(requests_per_client.filter(|_| kind == Kind::Web));
     let pool = Arc::new(pool);
@@ -202,7 +202,7 @@ fn prepare_proxy(
         upload_timeout,
     )
     .with_cache(settings.has_cache)
-    .with_write_limit(settings.newer.writes_per_minute)
+    .with_write_limit(settings.writes_per_minute)
     .with_service_health(health)
     .with_trusted_proxies(settings.trusted_proxies.clone());
     let prepared = PreparedProxy {
@@ -212,15 +212,6 @@ fn prepare_proxy(
         responses,
     };
     (prepared, monitored)
-}
-
-/// The ports for the links on the stats page and in the console.
-fn published_ports(settings: &Settings) -> PublishedPorts {
-    PublishedPorts {
-        console: settings.newer.console_port,
-        site: settings.newer.site_port,
-        stats: settings.newer.stats_page_port,
-    }
 }
 
 /// Starts the reports to the nodes, if the balancer serves any.

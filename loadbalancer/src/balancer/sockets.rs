@@ -41,7 +41,7 @@ pub(super) struct BoundPort {
 
 impl BoundListeners {
     pub(super) async fn bind(settings: &Settings) -> Result<BoundListeners, StartError> {
-        let handover = settings.newer.handover;
+        let handover = settings.handover;
 
         let mut pools = Vec::new();
         for (kind, config) in [(Kind::Node, &settings.nodes), (Kind::Web, &settings.web)] {

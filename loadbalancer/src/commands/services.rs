@@ -24,7 +24,6 @@ const CHECKS_MAX: usize = 48;
 
 /// Everything below `services/`. The names of its fields are those of the JSON output.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Listing {
     /// The services, by name.
     pub services: Vec<Service>,
@@ -38,7 +37,6 @@ pub struct Listing {
 
 /// A service that has instances or a reservation.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Service {
     /// The service's name.
     pub name: String,
@@ -50,7 +48,6 @@ pub struct Service {
 
 /// An instance, and the result of its check.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Instance {
     /// The instance's display name.
     pub name: String,
@@ -70,7 +67,6 @@ pub struct Instance {
 
 /// Something that is wrong with a key.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Problem {
     /// The key.
     pub key: String,

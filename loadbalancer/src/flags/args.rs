@@ -1,12 +1,14 @@
-//! The flags that were released as public structs. New ones go into `mod.rs`.
+//! The flags of a balancer. The doc comments of the fields are the text of `--help`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ArgGroup;
 use kv_client::LoginArgs;
 use kv_tls::address::AddressError;
 
+use crate::flags::public::PublicFlags;
 use crate::flags::tls::TlsArgs;
 use crate::request::client_info::AddressRange;
 use crate::response::files::Files;
@@ -18,6 +20,8 @@ use crate::upstream::seed::Seed;
 const NODE_PORT: u16 = 2379;
 /// Default port of web apps in `--web-seed`.
 const WEB_PORT: u16 = 3000;
+/// The group of the flags that give the web listener a certificate.
+const SITE_CERTIFICATE: &str = "site_certificate";
 
 /// Balance requests across storage nodes (gRPC and HTTP) and web apps (HTTP).
 ///
@@ -26,6 +30,8 @@ const WEB_PORT: u16 = 3000;
 /// Names are resolved again every --discovery-interval. A listener is opened only if one of these
 /// flags is given for it.
 #[derive(Debug, Clone, clap::Args)]
+#[command(group = ArgGroup::new(SITE_CERTIFICATE).args(["cert_file", "site_cert_file"]).multiple(true))]
+#[command(mut_arg("redirect_http", |flag| flag.requires(SITE_CERTIFICATE)))]
 pub struct Args {
     /// Address for clients of the storage nodes (gRPC and HTTP).
     #[arg(
@@ -78,12 +84,7 @@ pub struct Args {
     pub web_files: Vec<Files>,
     /// Address at which clients are redirected to HTTPS, usually port 80. Plain HTTP on
     /// --listen-http is always redirected.
-    #[arg(
-        long,
-        value_name = "ADDR:PORT",
-        env = "QUORATE_REDIRECT_HTTP",
-        requires = "cert_file"
-    )]
+    #[arg(long, value_name = "ADDR:PORT", env = "QUORATE_REDIRECT_HTTP")]
     pub redirect_http: Option<SocketAddr>,
     /// Port that clients are redirected to [default: the port of --listen-http].
     #[arg(
@@ -172,19 +173,6 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 2, env = "QUORATE_NODE_CONNECTIONS",
         value_parser = clap::value_parser!(u32).range(1..=64))]
     pub node_connections: u32,
-    /// Credentials for the storage nodes.
-    #[command(flatten)]
-    pub login: LoginArgs,
-    /// TLS.
-    #[command(flatten)]
-    pub tls: TlsArgs,
-}
-
-/// Settings of a balancer besides its [`Config`](crate::Config). Start from the default, which is
-/// what [`Balancer::start`](crate::Balancer::start) uses.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct Options {
     /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges,
     /// such as 10.0.0.0/8. Their X-Forwarded-* and Forwarded headers are passed on and name the
     /// client. Other clients' headers are replaced.
@@ -199,6 +187,27 @@ pub struct Options {
     /// Cache-Control: s-maxage.
     #[arg(long, env = "QUORATE_NO_CACHE")]
     pub no_cache: bool,
+    /// Port in the statistics page's link to the console [default: the port of --listen-client]
+    #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
+    pub console_port: Option<u16>,
+    /// Port in the links to the site [default: the port of --listen-http]
+    #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
+    pub site_port: Option<u16>,
+    /// Port in the console's link to the statistics page [default: the port of --listen-stats]
+    #[arg(long, value_name = "PORT", env = "QUORATE_STATS_PAGE_PORT")]
+    pub stats_page_port: Option<u16>,
+    /// Replace the balancer that runs on the same addresses, without closing its ports. It stops
+    /// once this one is ready, and finishes its requests. Requires Linux and the same user.
+    #[arg(long, env = "QUORATE_TAKE_OVER")]
+    pub take_over: bool,
+    /// Credentials for the storage nodes.
+    #[command(flatten)]
+    pub login: LoginArgs,
+    /// TLS.
+    #[command(flatten)]
+    pub tls: TlsArgs,
+    #[command(flatten)]
+    pub(crate) public: PublicFlags,
 }
 
 fn parse_service(text: &str) -> Result<String, String> {

@@ -38,7 +38,7 @@ pub(super) fn ensure_no_ignored_protection(
     }
 
     let value = |name| variable(name).filter(|value| !value.is_empty());
-    let has_limits = settings.newer.requests_per_client.is_some();
+    let has_limits = settings.requests_per_client.is_some();
     let (variable, flags) = if value("QUORATE_PUBLISH").is_some() && !has_limits {
         ("QUORATE_PUBLISH", "--public and --listen-http")
     } else if value("QUORATE_SITE_CERTS").is_some() && site.tls.is_none() {

@@ -9,131 +9,66 @@ pub(crate) mod tls;
 
 use std::sync::Arc;
 
-use clap::ArgGroup;
-use clap::builder::Resettable;
 use futures::future::BoxFuture;
 use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Credentials};
 
-use crate::telemetry::access_log::AccessLog;
-// The flags of `Args` and `Options` were released as public structs.
 use crate::backend::health::Thresholds;
 use crate::balancer::StartError;
 use crate::check::CheckTiming;
-use crate::config::{Handover, ListenerLimits, NewerSettings, PoolConfig, Redirect, Settings};
-use crate::flags::args::{Args, Options};
-use crate::flags::public::PublicFlags;
-use crate::flags::tls::ClientRestrictions;
+use crate::config::{Handover, ListenerLimits, PoolConfig, PublishedPorts, Redirect, Settings};
+use crate::flags::args::Args;
+use crate::telemetry::access_log::AccessLog;
 use crate::upstream::Limits;
 use crate::upstream::login::Login;
 use crate::upstream::resolve::SystemResolver;
 
-/// The group of the flags that give the web listener a certificate.
-const SITE_CERTIFICATE: &str = "site_certificate";
+/// Runs a balancer until `shutdown` resolves or another one takes over, then drains it.
+///
+/// # Errors
+/// If a file, a password or a listening address cannot be used; the error names the flag.
+pub fn run(args: Args, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+    Box::pin(async move {
+        let settings = args.into_settings()?;
+        guards::ensure_no_ignored_protection(&settings, |name| std::env::var(name).ok())?;
 
-/// All flags of the balancer. A new one is a field here, beside the released ones.
-#[derive(Debug, Clone, clap::Args)]
-#[command(group = ArgGroup::new(SITE_CERTIFICATE).args(["cert_file", "site_cert_file"]).multiple(true))]
-#[command(mut_arg("redirect_http", |flag| flag.requires(Resettable::Reset).requires(SITE_CERTIFICATE)))]
-pub struct AllFlags {
-    #[command(flatten)]
-    pub(crate) args: Args,
-    // Otherwise the last heading of `args` would continue.
-    #[command(flatten, next_help_heading = None)]
-    pub(crate) options: Options,
-    #[command(flatten)]
-    pub(crate) ports: PortFlags,
-    /// Replace the balancer that runs on the same addresses, without closing its ports. It stops
-    /// once this one is ready, and finishes its requests. Requires Linux and the same user.
-    #[arg(long, env = "QUORATE_TAKE_OVER")]
-    pub(crate) take_over: bool,
-    #[command(flatten)]
-    pub(crate) client_restrictions: ClientRestrictions,
-    /// Let clients on other machines use the store without a certificate, although the balancer
-    /// presents --backend-cert on their behalf.
-    #[arg(long, env = "QUORATE_ALLOW_ANONYMOUS_CLIENTS", help_heading = "TLS")]
-    pub(crate) allow_anonymous_clients: bool,
-    #[command(flatten)]
-    pub(crate) public: PublicFlags,
+        // A balancer that is stopped before it has taken over leaves the other one running.
+        let balancer = tokio::select! {
+            biased;
+            () = &mut shutdown => return Ok(()),
+            started = settings.start(Arc::new(SystemResolver)) => started?,
+        };
+        balancer.run_until(shutdown).await;
+        Ok(())
+    })
 }
 
-/// The ports that browsers use, if port forwarding changes them.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct PortFlags {
-    /// Port in the statistics page's link to the console [default: the port of --listen-client]
-    #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
-    console_port: Option<u16>,
-    /// Port in the links to the site [default: the port of --listen-http]
-    #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
-    site_port: Option<u16>,
-    /// Port in the console's link to the statistics page [default: the port of --listen-stats]
-    #[arg(long, value_name = "PORT", env = "QUORATE_STATS_PAGE_PORT")]
-    stats_page_port: Option<u16>,
-}
-
-impl AllFlags {
-    /// Runs a balancer until `shutdown` resolves or another one takes over, then drains it.
-    ///
-    /// # Errors
-    /// If a file, a password or a listening address cannot be used; the error names the flag.
-    pub fn run(self, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
-        Box::pin(async move {
-            // Only a balancer that runs here can exit when it is replaced.
-            let handover = if self.take_over {
-                Handover::TakeOver
-            } else {
-                Handover::FromDraining
-            };
-            let mut settings = self.into_settings()?;
-            guards::ensure_no_ignored_protection(&settings, |name| std::env::var(name).ok())?;
-            settings.newer.handover = handover;
-
-            // A balancer that is stopped before it has taken over leaves the other one running.
-            let balancer = tokio::select! {
-                biased;
-                () = &mut shutdown => return Ok(()),
-                started = settings.start(Arc::new(SystemResolver)) => started?,
-            };
-            balancer.run_until(shutdown).await;
-            Ok(())
-        })
-    }
-
+impl Args {
     /// Reads the certificates and the password, and opens the access log.
-    pub(crate) fn into_settings(self) -> Result<Settings, StartError> {
-        let AllFlags {
-            args,
-            options,
-            ports,
-            take_over: _,
-            client_restrictions,
-            allow_anonymous_clients,
-            public,
-        } = self;
+    fn into_settings(self) -> Result<Settings, StartError> {
         let needs_client_certificates =
-            guards::has_node_certificate(&args) && !allow_anonymous_clients;
+            guards::has_node_certificate(&self) && !self.tls.allow_anonymous_clients;
 
-        let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
-        let [node_listener_tls, web_listener_tls] =
-            args.tls.load_for_listeners(client_restrictions)?;
+        let backend_tls = self.tls.backends(&self.seed, &self.web_seed)?;
+        let [node_listener_tls, web_listener_tls] = self.tls.load_for_listeners()?;
 
-        let credentials = args.login.credentials()?;
+        let credentials = self.login.credentials()?;
         let has_user = credentials.is_some();
         // The balancer needs its own client of the store to log in, and to read the keys with which
         // services announce their instances and routes.
-        let reads_store = has_user || args.web_service.is_some() || args.web_routes;
-        let store = if reads_store && !args.seed.is_empty() {
-            Some(new_store_client(&args, credentials)?)
+        let reads_store = has_user || self.web_service.is_some() || self.web_routes;
+        let store = if reads_store && !self.seed.is_empty() {
+            Some(new_store_client(&self, credentials)?)
         } else {
             None
         };
         let login_client = store.clone().filter(|_| has_user);
-        let access_log = open_access_log(&args)?;
+        let access_log = open_access_log(&self)?;
 
         let nodes = PoolConfig {
             flag: "--listen-client",
-            listen: args.listen_client,
-            seeds: args.seed,
+            listen: self.listen_client,
+            seeds: self.seed,
             service: None,
             has_routes: false,
             tls: node_listener_tls,
@@ -141,64 +76,68 @@ impl AllFlags {
         };
         let web = PoolConfig {
             flag: "--listen-http",
-            listen: args.listen_http,
-            seeds: args.web_seed,
-            service: args.web_service,
-            has_routes: args.web_routes,
-            tls: public.load_site_tls()?.or(web_listener_tls),
-            files: args.web_files,
+            listen: self.listen_http,
+            seeds: self.web_seed,
+            service: self.web_service,
+            has_routes: self.web_routes,
+            tls: self.public.load_site_tls()?.or(web_listener_tls),
+            files: self.web_files,
         };
 
         let settings = Settings {
             nodes: Some(nodes).filter(PoolConfig::is_enabled),
             web: Some(web).filter(PoolConfig::is_enabled),
-            stats: args.listen_stats,
-            redirect: args.redirect_http.map(|listen| Redirect {
+            stats: self.listen_stats,
+            redirect: self.redirect_http.map(|listen| Redirect {
                 listen,
-                https_port: args.https_port.unwrap_or(args.listen_http.port()),
+                https_port: self.https_port.unwrap_or(self.listen_http.port()),
             }),
-            discovery_interval: args.discovery_interval,
-            drain_timeout: args.drain_timeout,
+            discovery_interval: self.discovery_interval,
+            drain_timeout: self.drain_timeout,
             check: CheckTiming {
-                interval: args.check_interval,
-                timeout: args.check_timeout,
+                interval: self.check_interval,
+                timeout: self.check_timeout,
             },
             thresholds: Thresholds {
                 // Consecutive health checks after which a backend counts as up (`rise`) or down.
-                rise: args.rise,
-                fall: args.fall,
+                rise: self.rise,
+                fall: self.fall,
                 // Consecutive failed requests that eject a backend, and how long its first ejection
                 // lasts.
-                eject_after: args.eject_after,
-                eject_base: args.eject_time,
+                eject_after: self.eject_after,
+                eject_base: self.eject_time,
                 ..Thresholds::default()
             },
             limits: Limits {
-                http2_connections: args.node_connections as usize,
-                in_flight_max: args.max_in_flight as usize,
-                connect_timeout: args.connect_timeout,
-                response_timeout: args.response_timeout,
+                http2_connections: self.node_connections as usize,
+                in_flight_max: self.max_in_flight as usize,
+                connect_timeout: self.connect_timeout,
+                response_timeout: self.response_timeout,
                 ..Limits::default()
             },
             listener: ListenerLimits {
-                connections_max: args.max_connections as usize,
+                connections_max: self.max_connections as usize,
                 // The time that a new connection has to send its first request.
-                first_timeout: args.header_timeout,
+                first_timeout: self.header_timeout,
             },
-            route_in_flight_max: args.max_in_flight_per_route as usize,
+            route_in_flight_max: self.max_in_flight_per_route as usize,
             access_log: access_log.map(Arc::new),
             backend_tls,
             login: Arc::new(Login::new(login_client)),
             store,
-            trusted_proxies: options.trusted_proxies,
-            has_cache: !options.no_cache,
-            newer: NewerSettings {
-                console_port: ports.console_port,
-                site_port: ports.site_port,
-                stats_page_port: ports.stats_page_port,
-                writes_per_minute: public.writes_per_minute(),
-                requests_per_client: public.requests_per_client(),
-                handover: Handover::Disabled,
+            trusted_proxies: self.trusted_proxies,
+            has_cache: !self.no_cache,
+            published_ports: PublishedPorts {
+                console: self.console_port,
+                site: self.site_port,
+                stats: self.stats_page_port,
+            },
+            writes_per_minute: self.public.writes_per_minute(),
+            requests_per_client: self.public.requests_per_client(),
+            handover: if self.take_over {
+                Handover::TakeOver
+            } else {
+                Handover::FromDraining
             },
         };
         if needs_client_certificates {
@@ -257,10 +196,10 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Cli {
         #[command(flatten)]
-        flags: AllFlags,
+        flags: Args,
     }
 
-    fn parse(args: &[&str]) -> Result<AllFlags, String> {
+    fn parse(args: &[&str]) -> Result<Args, String> {
         let all = std::iter::once("loadbalancer").chain(args.iter().copied());
         Cli::try_parse_from(all)
             .map(|cli| cli.flags)
@@ -271,15 +210,14 @@ mod tests {
     fn omitted_ports_and_flags_get_their_defaults() {
         let flags = parse(&["--seed", "kv-node,10.0.0.2:12379", "--web-seed", "webapp"]).unwrap();
 
-        let args = &flags.args;
-        let seeds: Vec<String> = args
+        let seeds: Vec<String> = flags
             .seed
             .iter()
-            .chain(&args.web_seed)
+            .chain(&flags.web_seed)
             .map(ToString::to_string)
             .collect();
         assert_eq!(seeds, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
-        assert_eq!(args.check_interval, Duration::from_millis(500));
+        assert_eq!(flags.check_interval, Duration::from_millis(500));
 
         let settings = flags.into_settings().unwrap();
         assert_eq!(settings.nodes.unwrap().listen.port(), 2379);
@@ -328,7 +266,7 @@ mod tests {
             let (web, nodes) = (settings.web.unwrap(), settings.nodes.unwrap());
             let observed = format!(
                 "{} {} {} {:?}",
-                web.listen, nodes.listen, settings.stats, settings.newer.writes_per_minute
+                web.listen, nodes.listen, settings.stats, settings.writes_per_minute
             );
             assert_eq!(observed, expected, "{line}");
         }

@@ -22,7 +22,7 @@ const SITE_TLS_FLAGS: FlagNames = FlagNames {
 };
 
 // The flags for a public site. A doc comment would replace the description of the command.
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PublicFlags {
     /// Protect a site that anyone can reach: limit the writes and concurrent requests of each
     /// client on --listen-http.

@@ -50,20 +50,19 @@ pub struct TlsArgs {
     /// certificate signed by one of them. Clients of the web apps never need one.
     #[arg(long, value_name = "FILE", env = "QUORATE_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-}
-
-/// The flags that restrict which certificates of `--trusted-ca-file` are accepted, as on a node.
-/// Nodes cannot check them for the balancer's clients, because they see only its own certificate.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[command(next_help_heading = "TLS")]
-pub(crate) struct ClientRestrictions {
+    // Nodes cannot apply the next two to the balancer's clients, because they see only its own
+    // certificate.
     /// Accept only clients of the storage nodes whose certificate is for one of these hosts.
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = "QUORATE_CLIENT_CERT_ALLOWED_HOSTNAME",
         value_parser = parse_host)]
-    client_cert_allowed_hostname: Vec<Option<ServerName<'static>>>,
+    pub client_cert_allowed_hostname: Vec<Option<ServerName<'static>>>,
     /// Revoked client certificates: one or more revocation lists (CRLs) in PEM, or one in DER.
     #[arg(long, value_name = "FILE", env = "QUORATE_CLIENT_CRL_FILE")]
-    client_crl_file: Option<PathBuf>,
+    pub client_crl_file: Option<PathBuf>,
+    /// Let clients on other machines use the store without a certificate, although the balancer
+    /// presents --backend-cert on their behalf.
+    #[arg(long, env = "QUORATE_ALLOW_ANONYMOUS_CLIENTS")]
+    pub allow_anonymous_clients: bool,
 }
 
 /// An empty name is ignored, as on a node.
@@ -77,17 +76,18 @@ fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
         .map_err(|_| "expected a host name or an address")
 }
 
-impl ClientRestrictions {
+impl TlsArgs {
     /// Fails without a CA: no certificates are requested then, so every client would be accepted.
-    fn into_allowed_clients(self, has_ca: bool) -> Result<AllowedCertificates, TlsError> {
+    fn allowed_clients(&self) -> Result<AllowedCertificates, TlsError> {
         let allowed = AllowedCertificates {
             common_names: Vec::new(),
             hosts: self
                 .client_cert_allowed_hostname
-                .into_iter()
+                .iter()
                 .flatten()
+                .cloned()
                 .collect(),
-            revoked: self.client_crl_file.map(|path| RevocationFile {
+            revoked: self.client_crl_file.clone().map(|path| RevocationFile {
                 flag: "--client-crl-file",
                 path,
             }),
@@ -99,16 +99,14 @@ impl ClientRestrictions {
             None => Some("--client-cert-allowed-hostname"),
         };
         match restricting_flag {
-            Some(given) if !has_ca => Err(TlsError::Half {
+            Some(given) if self.trusted_ca_file.is_none() => Err(TlsError::Half {
                 given,
                 missing: LISTENER_FLAGS.ca,
             }),
             _ => Ok(allowed),
         }
     }
-}
 
-impl TlsArgs {
     /// Loads the TLS settings for connections to backends. `None` if no TLS file is given for them
     /// and no seed uses TLS.
     ///
@@ -142,12 +140,8 @@ impl TlsArgs {
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub(crate) fn load_for_listeners(
-        &self,
-        restrictions: ClientRestrictions,
-    ) -> Result<[Option<ServerTls>; 2], TlsError> {
-        let has_ca = self.trusted_ca_file.is_some();
-        let allowed = restrictions.into_allowed_clients(has_ca)?;
+    pub(crate) fn load_for_listeners(&self) -> Result<[Option<ServerTls>; 2], TlsError> {
+        let allowed = self.allowed_clients()?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
         // The balancer has no `--client-cert-auth`: `--trusted-ca-file` alone makes client

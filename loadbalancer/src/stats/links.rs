@@ -3,15 +3,7 @@
 
 use super::snapshot::PoolSnapshot;
 use crate::backend::Kind;
-
-/// The ports at which browsers reach the console (on the listener of the nodes), the site (on the
-/// web listener) and the stats page. `None` stands for the port that the listener is bound to.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct PublishedPorts {
-    pub(crate) console: Option<u16>,
-    pub(crate) site: Option<u16>,
-    pub(crate) stats: Option<u16>,
-}
+use crate::config::PublishedPorts;
 
 /// Creates the links of one page.
 #[derive(Clone, Copy)]

@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::certificates::Certificates;
 use self::links::Links;
 // The ports at which browsers reach the console and the site, if not the bound ones.
-pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::report::ReportBuilder;
 pub(crate) use self::snapshot::MonitoredListener;
 use self::snapshot::listener_pool_snapshots;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
+use crate::config::PublishedPorts;
 use crate::response::body::ProxyBody;
 use crate::response::error::local_response;
 

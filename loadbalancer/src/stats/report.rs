@@ -8,11 +8,11 @@ use kv_proto::internals::balancers::{
     Frontend, Instance, Listener, REPORT_INTERVAL, Report, Site, SiteState,
 };
 
-use super::links::PublishedPorts;
 use super::service::{InstanceStats, ServiceStats};
 use super::snapshot::{PoolSnapshot, Snapshot};
 use crate::backend::Kind;
 use crate::backend::health::State;
+use crate::config::PublishedPorts;
 use crate::telemetry::responses::SERVER_ERRORS;
 
 /// How long after the balancer's start a site may wait for its first web app.

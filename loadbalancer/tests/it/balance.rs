@@ -384,9 +384,9 @@ async fn watch_ends_when_its_node_freezes_and_the_browser_is_told_to_retry() {
     })
     .await;
 
-    let mut config = test_config();
-    config.check.timeout = std::time::Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = std::time::Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 

@@ -8,8 +8,7 @@ use futures::{SinkExt, StreamExt};
 use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use loadbalancer::cli::Options;
-use loadbalancer::{Balancer, Kind};
+use loadbalancer::Kind;
 
 use crate::support::*;
 
@@ -178,11 +177,11 @@ async fn streamed_response_is_not_delayed_and_not_cached_after_a_write() {
 #[tokio::test]
 async fn the_cache_can_be_turned_off() {
     let backend = TestBackend::start(respond_by_path).await;
-    let mut options = Options::default();
-    options.no_cache = true;
+    let mut settings = test_settings();
+    settings.has_cache = false;
     let resolver = FakeResolver::default();
     resolver.set("apps", [backend.addr]);
-    let balancer = Balancer::start_with(test_config(), &options, Arc::new(resolver.clone()));
+    let balancer = settings.start(Arc::new(resolver.clone()));
     let balancer = balancer.await.unwrap();
     let fixture = Fixture { balancer, resolver };
     fixture.wait_until_usable(Kind::Web, 1).await;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use http::{Request, Response};
-use loadbalancer::{Config, Kind, State};
+use loadbalancer::{Kind, Settings, State};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
@@ -25,7 +25,7 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
     ] {
         let backend = TestBackend::echo("a").await;
         backend.readyz_status.store(status, SeqCst);
-        let fixture = Fixture::start(test_config()).await;
+        let fixture = Fixture::start(test_settings()).await;
 
         // The balancer finds its web servers by resolving `apps`, and its nodes by resolving
         // `nodes`.
@@ -66,15 +66,15 @@ async fn start_endless_server(repeated_chunk: Option<&'static [u8]>) -> SocketAd
     addr
 }
 
-fn short_check_timeout_config() -> Config {
-    let mut config = test_config();
-    config.check.timeout = Duration::from_secs(1);
-    config
+fn short_check_timeout_settings() -> Settings {
+    let mut settings = test_settings();
+    settings.check.timeout = Duration::from_secs(1);
+    settings
 }
 
 #[tokio::test]
 async fn endless_body_does_not_fail_the_health_check() {
-    let fixture = Fixture::start(short_check_timeout_config()).await;
+    let fixture = Fixture::start(short_check_timeout_settings()).await;
     fixture.resolver.set(
         "apps",
         [
@@ -99,11 +99,11 @@ async fn responsive_backend_is_preferred_if_all_are_down() {
     // The kernel accepts connections for it, as it does for a stopped process.
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
 
-    let mut config = short_check_timeout_config();
+    let mut settings = short_check_timeout_settings();
     // A single check each: on a busy machine, a later one could time out on both.
-    config.check.interval = Duration::from_secs(3600);
-    config.check.timeout = Duration::from_secs(3);
-    let fixture = Fixture::start(config).await;
+    settings.check.interval = Duration::from_secs(3600);
+    settings.check.timeout = Duration::from_secs(3);
+    let fixture = Fixture::start(settings).await;
     fixture
         .resolver
         .set("apps", [busy.addr, frozen.local_addr().unwrap()]);
@@ -142,10 +142,10 @@ async fn failing_backend_is_avoided_until_it_recovers_even_if_all_are_down() {
         .await;
         let working = TestBackend::echo("working").await;
 
-        let mut config = test_config();
-        config.thresholds.eject_base = ejection_time;
-        config.thresholds.eject_max = ejection_time;
-        let fixture = Fixture::start(config).await;
+        let mut settings = test_settings();
+        settings.thresholds.eject_base = ejection_time;
+        settings.thresholds.eject_max = ejection_time;
+        let fixture = Fixture::start(settings).await;
 
         broken.readyz_status.store(503, SeqCst);
         working.readyz_status.store(503, SeqCst);

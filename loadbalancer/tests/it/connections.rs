@@ -62,20 +62,13 @@ pub(crate) struct ScriptedBackend {
 
 impl ScriptedBackend {
     pub(crate) async fn new() -> ScriptedBackend {
-        ScriptedBackend::with_config(test_config()).await
+        ScriptedBackend::with_settings(test_settings()).await
     }
 
-    pub(crate) async fn with_config(config: loadbalancer::Config) -> ScriptedBackend {
-        ScriptedBackend::with_options(config, &loadbalancer::Options::default()).await
-    }
-
-    pub(crate) async fn with_options(
-        config: loadbalancer::Config,
-        options: &loadbalancer::Options,
-    ) -> ScriptedBackend {
+    pub(crate) async fn with_settings(settings: loadbalancer::Settings) -> ScriptedBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let fixture = Fixture::start_with(config, options).await;
-        // `test_config` makes the balancer look up its web backends under the host name `apps`.
+        let fixture = Fixture::start(settings).await;
+        // `test_settings` makes the balancer look up its web backends under the host name `apps`.
         fixture
             .resolver
             .set("apps", [listener.local_addr().unwrap()]);
@@ -361,9 +354,9 @@ async fn read_on_a_closing_connection_is_retried_on_a_new_one() {
 
 #[tokio::test]
 async fn write_on_a_closing_connection_is_not_retried() {
-    let mut config = test_config();
-    config.thresholds.eject_after = 1;
-    let mut scripted = ScriptedBackend::with_config(config).await;
+    let mut settings = test_settings();
+    settings.thresholds.eject_after = 1;
+    let mut scripted = ScriptedBackend::with_settings(settings).await;
     let (mut client, mut backend) = scripted.send_and_accept(POST).await;
     backend.read_until("||hi").await;
 
@@ -515,10 +508,10 @@ async fn json_in_a_query_is_forwarded_only_if_its_quotes_are_escaped() {
 
 #[tokio::test]
 async fn a_client_that_closes_its_sending_side_cancels_its_request() {
-    let mut config = test_config();
+    let mut settings = test_settings();
     // Only the client can end the request before the test gives up.
-    config.limits.response_timeout = 2 * TIMEOUT;
-    let mut scripted = ScriptedBackend::with_config(config).await;
+    settings.limits.response_timeout = 2 * TIMEOUT;
+    let mut scripted = ScriptedBackend::with_settings(settings).await;
     let (mut client, mut backend) = scripted.send_and_accept(GET).await;
     backend.read_until("||").await;
 

@@ -148,7 +148,7 @@ async fn member_list_adds_and_removes_nodes() {
     };
     *members.lock().unwrap() = member_list(&[0, 1, 2]);
 
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [nodes[0].addr]);
     fixture.wait_until_usable(Kind::Node, 3).await;
     let backends = fixture.pool(Kind::Node).backends;
@@ -175,7 +175,7 @@ async fn node_with_two_addresses_counts_once_and_bad_urls_are_ignored() {
     let node1 = start_member(1, &members).await;
     let node2 = start_member(2, &members).await;
     let foreign = start_member(99, &members).await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let balancer_addr = fixture.addr(Kind::Node);
     *members.lock().unwrap() = vec![
         (1, vec![url(node1.addr), "http://0.0.0.0:2379".into()]),
@@ -257,7 +257,7 @@ async fn only_one_cluster_is_served() {
     ];
     *served_members.lock().unwrap() = vec![(1, vec![url(a.addr)]), (2, vec![url(b.addr)])];
 
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [a.addr]);
     fixture.wait_until_usable(Kind::Node, 2).await;
 
@@ -420,7 +420,7 @@ async fn members_are_discovered_through_a_seed_without_a_quorum() {
         .readyz_status
         .store(503, std::sync::atomic::Ordering::SeqCst);
 
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [partitioned.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
     assert_eq!(
@@ -438,7 +438,7 @@ async fn a_healthy_cluster_replaces_one_that_never_had_a_quorum() {
         .readyz_status
         .store(503, std::sync::atomic::Ordering::SeqCst);
 
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [without_quorum.addr]);
     fixture
         .wait_until(Kind::Node, "identified", |pool| {

@@ -77,7 +77,7 @@ async fn start_node_rejecting_two_puts(
 
 #[tokio::test]
 async fn calls_wait_for_a_node_and_are_executed_once() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", unused_addresses());
     let node = TestBackend::echo("node").await;
     let gateway_request = Request::post("/v3/kv/put")
@@ -103,10 +103,10 @@ async fn calls_wait_for_a_node_and_are_executed_once() {
 
 #[tokio::test]
 async fn held_calls_count_towards_their_clients_share_of_the_limit() {
-    let mut config = test_config();
+    let mut settings = test_settings();
     // One client gets at most half of the limit, so its third call is rejected.
-    config.limits.in_flight_max = 4;
-    let fixture = Fixture::start(config).await;
+    settings.limits.in_flight_max = 4;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", unused_addresses());
     let node = TestBackend::echo("node").await;
     let put = || call(&fixture, Method::Put, &[PYTHON_CLIENT]);
@@ -126,7 +126,7 @@ async fn held_calls_count_towards_their_clients_share_of_the_limit() {
 
 #[tokio::test]
 async fn timed_out_call_gets_an_error_that_its_client_retries() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     // In this header, `m` stands for milliseconds.
     let deadline = ("grpc-timeout", "20m");
 
@@ -209,7 +209,7 @@ async fn other_errors_of_a_node_reach_the_client() {
 
 #[tokio::test]
 async fn the_go_client_is_told_to_repeat_an_interrupted_call_only_if_that_is_safe() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     // This server closes each connection after it has received a request, so the outcome is
     // unknown.
     let (addr, _) = start_closing_server().await;
@@ -250,7 +250,7 @@ async fn nodes_at_their_connection_limit_are_reported_as_overloaded_to_our_clien
     const GO_AWAY: &[u8] = b"\0\0\x1c\x07\0\0\0\0\0\
         \0\0\0\0\0\0\0\0too many connections";
     let (addr, _) = start_closing_server_with_goaway(Some(GO_AWAY)).await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
@@ -278,7 +278,7 @@ async fn calls_share_one_connection_to_a_node_until_it_is_busy() {
         grpc_ok(request.into_body().collect().await.unwrap().to_bytes())
     })
     .await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
@@ -302,9 +302,9 @@ async fn calls_share_one_connection_to_a_node_until_it_is_busy() {
 #[tokio::test]
 async fn write_waits_longer_for_a_frozen_node_if_its_client_would_not_retry() {
     let (addr, freeze) = start_freezable_node().await;
-    let mut config = test_config();
-    config.check.timeout = std::time::Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = std::time::Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 

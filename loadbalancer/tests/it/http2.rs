@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::BodyExt;
-use loadbalancer::{Config, Kind};
+use loadbalancer::{Kind, Settings};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -41,8 +41,8 @@ where
     addr
 }
 
-async fn start_balancer(node: SocketAddr, config: Config) -> Fixture {
-    let fixture = Fixture::start(config).await;
+async fn start_balancer(node: SocketAddr, settings: Settings) -> Fixture {
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [node]);
     fixture.wait_until_usable(Kind::Node, 1).await;
     fixture
@@ -67,7 +67,7 @@ async fn stream_limit_opens_another_connection() {
             }
         }
     });
-    let fixture = start_balancer(node.await, test_config()).await;
+    let fixture = start_balancer(node.await, test_settings()).await;
     let client = fixture.connect_http2().await;
 
     // More than fit on the usual two connections, with three streams each.
@@ -88,7 +88,7 @@ async fn cancelled_stream_does_not_eject_the_backend() {
             respond.send_reset(h2::Reason::CANCEL);
         }
     });
-    let fixture = start_balancer(node.await, test_config()).await;
+    let fixture = start_balancer(node.await, test_settings()).await;
     let client = fixture.connect_http2().await;
 
     for _ in 0..10 {
@@ -122,7 +122,7 @@ async fn empty_frames_after_data_do_not_close_the_connection() {
             body.send_trailers(trailers).unwrap();
         }
     });
-    let fixture = start_balancer(node.await, test_config()).await;
+    let fixture = start_balancer(node.await, test_settings()).await;
     let client = fixture.connect_http2().await;
 
     // A write is not repeated on a new connection, so a closed one would fail it.
@@ -171,11 +171,11 @@ async fn send_without_reading(mut stream: TcpStream) {
 #[tokio::test]
 async fn connection_that_delivers_data_survives_missed_checks_and_pings() {
     let is_busy = Arc::<AtomicBool>::default();
-    let mut config = test_config();
-    config.check.timeout = Duration::from_millis(300);
+    let mut settings = test_settings();
+    settings.check.timeout = Duration::from_millis(300);
     let fixture = start_balancer(
         start_node(Arc::clone(&is_busy), send_without_reading).await,
-        config,
+        settings,
     )
     .await;
 

@@ -1,14 +1,14 @@
 //! Startup and shutdown.
 //!
 //! `Balancer::shutdown` returns whether all requests have finished within the drain timeout.
-//! With `test_config`, the balancer finds its backends by resolving the names `nodes` and `apps`.
+//! With `test_settings`, the balancer finds its backends by resolving the names `nodes` and `apps`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use loadbalancer::{Balancer, Kind};
+use loadbalancer::Kind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::connections::RawConnection;
@@ -74,9 +74,9 @@ async fn draining_lets_a_long_stream_finish() {
 #[tokio::test]
 async fn requests_that_do_not_finish_in_time_are_aborted() {
     let node = start_streaming_echo().await;
-    let mut config = test_config();
-    config.drain_timeout = Duration::from_millis(50);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.drain_timeout = Duration::from_millis(50);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
@@ -160,10 +160,11 @@ fn connect_at_once(address: std::net::SocketAddr) -> std::net::TcpStream {
 async fn port_in_use_is_reported_with_its_flag() {
     let other_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = other_listener.local_addr().unwrap();
-    let mut config = test_config();
-    config.web.as_mut().unwrap().listen = addr;
+    let mut settings = test_settings();
+    settings.web.as_mut().unwrap().listen = addr;
 
-    let error = Balancer::start(config, Arc::new(FakeResolver::default()))
+    let error = settings
+        .start(Arc::new(FakeResolver::default()))
         .await
         .unwrap_err();
     assert_eq!(
@@ -242,7 +243,7 @@ async fn the_store_stays_reachable_until_web_requests_have_finished() {
 #[tokio::test]
 async fn a_request_right_after_the_start_waits_for_discovery() {
     let app = TestBackend::echo("app").await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let body = tokio::spawn(http1_body(fixture.addr(Kind::Web), get_request("/")));
     fixture
         .wait_until(Kind::Web, "the client connects", |pool| {
@@ -256,7 +257,7 @@ async fn a_request_right_after_the_start_waits_for_discovery() {
 
 #[tokio::test]
 async fn a_frozen_client_of_the_store_does_not_use_up_the_drain_timeout() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let mut client = tokio::net::TcpStream::connect(fixture.addr(Kind::Node))
         .await
         .unwrap();

@@ -43,9 +43,9 @@ async fn start_gated_backend(path: &'static str) -> (TestBackend, Arc<Semaphore>
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
 async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
     let (node, gate) = start_gated_backend("/etcdserverpb.KV/Put").await;
-    let mut config = test_config();
-    config.limits.in_flight_max = 4;
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.limits.in_flight_max = 4;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
@@ -97,9 +97,9 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
 #[tokio::test]
 async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
     let (app, gate) = start_gated_backend("/").await;
-    let mut config = test_config();
-    config.listener.connections_max = 2;
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.listener.connections_max = 2;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [app.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
@@ -185,9 +185,9 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
 
 #[tokio::test]
 async fn incomplete_request_head_times_out() {
-    let mut config = test_config();
-    config.listener.first_timeout = Duration::from_millis(50);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.listener.first_timeout = Duration::from_millis(50);
+    let fixture = Fixture::start(settings).await;
 
     for partial_head in [&b""[..], b"PRI * HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
         let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
@@ -202,7 +202,7 @@ async fn incomplete_request_head_times_out() {
 
 #[tokio::test]
 async fn oversized_request_head_is_rejected() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let mut stream = TcpStream::connect(fixture.addr(Kind::Node)).await.unwrap();
     let oversized_head = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx-long: {}\r\n\r\n",

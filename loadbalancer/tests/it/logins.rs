@@ -61,9 +61,9 @@ async fn a_page_for_a_client_that_has_logged_in_is_not_cached() {
 
 #[tokio::test]
 async fn clients_of_a_trusted_proxy_share_no_login() {
-    let mut options = loadbalancer::Options::default();
-    options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
-    let mut scripted = ScriptedBackend::with_options(test_config(), &options).await;
+    let mut settings = test_settings();
+    settings.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    let mut scripted = ScriptedBackend::with_settings(settings).await;
     let from = |client: &str, request: &str| {
         request.replace("||", &format!("|x-forwarded-for: {client}||"))
     };

@@ -111,7 +111,7 @@ async fn page_json_and_metrics_agree() {
 
 #[tokio::test]
 async fn readyz_names_the_pools_without_backends() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let stats_addr = fixture.balancer.stats_addr();
     let (response, text) = send_http1(stats_addr, get_request("/readyz")).await;
     assert_eq!(
@@ -163,9 +163,9 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
     let moved = dir.path().join("access.log.1");
-    let mut config = test_config();
-    config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [app.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
@@ -214,9 +214,9 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
 async fn a_request_that_fails_is_logged_with_its_last_backend() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let mut config = test_config();
-    config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
+    let fixture = Fixture::start(settings).await;
     let (first_addr, _) = start_closing_server().await;
     let (second_addr, _) = start_closing_server().await;
     let apps = [first_addr, second_addr];

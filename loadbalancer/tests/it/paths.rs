@@ -14,10 +14,10 @@ async fn start_balancer() -> (Fixture, TestBackend, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a"), "the file").unwrap();
 
-    let mut config = test_config();
+    let mut settings = test_settings();
     let files = format!("/internal={}", dir.path().display());
-    config.web.as_mut().unwrap().files = vec![files.parse().unwrap()];
-    let fixture = Fixture::start(config).await;
+    settings.web.as_mut().unwrap().files = vec![files.parse().unwrap()];
+    let fixture = Fixture::start(settings).await;
     for (name, kind) in [("apps", Kind::Web), ("nodes", Kind::Node)] {
         fixture.resolver.set(name, [backend.addr]);
         fixture.wait_until_usable(kind, 1).await;

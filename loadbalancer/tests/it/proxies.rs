@@ -7,8 +7,7 @@ use kv_tls::{
     ServerFiles, ServerTls,
     internals::{CertAndKey, CertificateOptions, FlagNames, TestCa},
 };
-use loadbalancer::cli::Options;
-use loadbalancer::{AccessLog, Balancer, Config, Format, Kind};
+use loadbalancer::{AccessLog, Format, Kind, Settings};
 
 use crate::support::*;
 
@@ -26,7 +25,10 @@ const FORWARDING_HEADERS: [(&str, &str); 8] = [
 
 /// Starts a balancer whose backend responds with the headers that describe the client, in a
 /// cacheable response.
-async fn start_balancer(config: Config, trusted_proxies: &[&str]) -> (Fixture, TestBackend) {
+async fn start_balancer(
+    mut settings: Settings,
+    trusted_proxies: &[&str],
+) -> (Fixture, TestBackend) {
     let backend = TestBackend::start(async |request| {
         let headers = request.headers().iter();
         let lines = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
@@ -39,15 +41,11 @@ async fn start_balancer(config: Config, trusted_proxies: &[&str]) -> (Fixture, T
     })
     .await;
 
-    let mut options = Options::default();
-    options.trusted_proxies = trusted_proxies
+    settings.trusted_proxies = trusted_proxies
         .iter()
         .map(|range| range.parse().unwrap())
         .collect();
-    let resolver = FakeResolver::default();
-    let balancer = Balancer::start_with(config, &options, Arc::new(resolver.clone()));
-    let balancer = balancer.await.unwrap();
-    let fixture = Fixture { balancer, resolver };
+    let fixture = Fixture::start(settings).await;
 
     for (name, kind) in [("apps", Kind::Web), ("nodes", Kind::Node)] {
         fixture.resolver.set(name, [backend.addr]);
@@ -66,7 +64,7 @@ fn request_with_headers(headers: &[(&'static str, &str)]) -> Request<Body> {
 
 #[tokio::test]
 async fn forwarding_headers_of_untrusted_clients_are_replaced() {
-    let (fixture, _backend) = start_balancer(test_config(), &["10.0.0.0/8"]).await;
+    let (fixture, _backend) = start_balancer(test_settings(), &["10.0.0.0/8"]).await;
 
     let (_, backend_headers) = fixture
         .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
@@ -86,9 +84,9 @@ async fn forwarding_headers_of_untrusted_clients_are_replaced() {
 async fn a_trusted_proxy_names_the_client() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("access.log");
-    let mut config = test_config();
-    config.access_log = Some(Arc::new(AccessLog::open(&log, Format::Combined).unwrap()));
-    let (fixture, _backend) = start_balancer(config, &["10.0.0.0/8", "127.0.0.1"]).await;
+    let mut settings = test_settings();
+    settings.access_log = Some(Arc::new(AccessLog::open(&log, Format::Combined).unwrap()));
+    let (fixture, _backend) = start_balancer(settings, &["10.0.0.0/8", "127.0.0.1"]).await;
 
     let (_, backend_headers) = fixture
         .send_http1(Kind::Web, request_with_headers(&FORWARDING_HEADERS))
@@ -125,7 +123,7 @@ async fn a_trusted_proxy_names_the_client() {
 
 #[tokio::test]
 async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
-    let (fixture, _backend) = start_balancer(test_config(), &["127.0.0.1"]).await;
+    let (fixture, _backend) = start_balancer(test_settings(), &["127.0.0.1"]).await;
 
     // The requests are sent in order, and each is a hit if an earlier one had the same cache key.
     // Only responses from the cache have an `Age` header.
@@ -170,9 +168,9 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
         },
     };
 
-    let mut config = test_config();
-    config.web.as_mut().unwrap().tls = Some(ServerTls::load(files).unwrap());
-    let (fixture, _backend) = start_balancer(config, &["127.0.0.1"]).await;
+    let mut settings = test_settings();
+    settings.web.as_mut().unwrap().tls = Some(ServerTls::load(files).unwrap());
+    let (fixture, _backend) = start_balancer(settings, &["127.0.0.1"]).await;
 
     assert_eq!(
         fixture

@@ -31,14 +31,14 @@ async fn start_faulty_backend() -> TestBackend {
 }
 
 async fn start_balancer(kind: Kind, backends: &[TestBackend], ejection_time: Duration) -> Fixture {
-    let mut config = test_config();
-    config.limits.response_timeout = RESPONSE_TIMEOUT;
+    let mut settings = test_settings();
+    settings.limits.response_timeout = RESPONSE_TIMEOUT;
     // A single health check, because another one could time out when the clock skips ahead.
-    config.check.interval = Duration::from_secs(3600);
-    config.thresholds.eject_base = ejection_time;
-    config.thresholds.eject_max = ejection_time;
+    settings.check.interval = Duration::from_secs(3600);
+    settings.thresholds.eject_base = ejection_time;
+    settings.thresholds.eject_max = ejection_time;
 
-    let fixture = Fixture::start(config).await;
+    let fixture = Fixture::start(settings).await;
     let name = if kind == Kind::Web { "apps" } else { "nodes" };
     fixture
         .resolver
@@ -147,7 +147,7 @@ async fn all_broken_instances_are_ejected_even_if_their_turns_are_consecutive() 
 #[tokio::test]
 async fn read_that_crashes_its_server_is_retried_only_once() {
     let servers = futures::future::join_all((0..4).map(|_| start_closing_server())).await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture
         .resolver
         .set("apps", servers.iter().map(|(addr, _)| *addr));

@@ -42,7 +42,7 @@ async fn start_echo_backend() -> TestBackend {
 async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
     let (closing_addr, _) = start_closing_server().await;
     let healthy = start_echo_backend().await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("apps", [closing_addr, healthy.addr]);
     fixture.resolver.set("nodes", [closing_addr, healthy.addr]);
     fixture.wait_until_usable(Kind::Web, 2).await;
@@ -93,9 +93,9 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     frozen.is_concurrent.store(is_concurrent, SeqCst);
     let healthy = start_echo_backend().await;
 
-    let mut config = test_config();
-    config.check.timeout = Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     // Keep the healthy instance down until the form has reached the other one.
     healthy.readyz_status.store(503, SeqCst);
     fixture.resolver.set("apps", [frozen.addr, healthy.addr]);
@@ -162,9 +162,9 @@ async fn a_form_stays_with_a_frozen_instance_if_the_other_one_is_frozen_too() {
         instances.push(instance);
     }
 
-    let mut config = test_config();
-    config.check.timeout = Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     fixture
         .resolver
         .set("apps", instances.iter().map(|instance| instance.addr));
@@ -209,7 +209,7 @@ async fn a_form_stays_with_a_frozen_instance_if_the_other_one_is_frozen_too() {
 
 #[tokio::test]
 async fn error_page_resends_only_resendable_same_site_forms() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let (addr, _) = start_closing_server().await;
     fixture.resolver.set("apps", [addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;

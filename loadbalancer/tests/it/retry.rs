@@ -35,10 +35,10 @@ async fn start_with_single_check(nodes: &[&TestBackend]) -> Fixture {
 
 /// Like [`start_with_single_check`], with this duration for the first ejection.
 async fn start_with_ejection_time(eject_base: Duration, nodes: &[&TestBackend]) -> Fixture {
-    let mut config = test_config();
-    config.thresholds.eject_base = eject_base;
-    config.check.interval = Duration::from_secs(3600);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.thresholds.eject_base = eject_base;
+    settings.check.interval = Duration::from_secs(3600);
+    let fixture = Fixture::start(settings).await;
 
     let addrs: Vec<_> = nodes.iter().map(|node| node.addr).collect();
     fixture.resolver.set("nodes", addrs.clone());
@@ -175,10 +175,10 @@ async fn start_with_closing_and_healthy_backend() -> (Fixture, Arc<AtomicUsize>,
     let (addr, requests) = start_closing_server().await;
     let good = TestBackend::echo("good").await;
 
-    let mut config = test_config();
+    let mut settings = test_settings();
     // So high that the closing backend is never ejected.
-    config.thresholds.eject_after = 1000;
-    let fixture = Fixture::start(config).await;
+    settings.thresholds.eject_after = 1000;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [addr, good.addr]);
     fixture.resolver.set("apps", [addr, good.addr]);
     fixture.wait_until_usable(Kind::Node, 2).await;
@@ -300,7 +300,7 @@ async fn refused_stream_is_retried_with_its_body() {
     });
 
     let good = TestBackend::echo("good").await;
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [addr, good.addr]);
     fixture.wait_until_usable(Kind::Node, 2).await;
 
@@ -325,7 +325,7 @@ async fn refused_stream_is_retried_with_its_body() {
 
 #[tokio::test]
 async fn without_backends_requests_are_reported_as_not_executed() {
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     let assert_not_executed = async |text: &str| {
         let reply = fixture.connect_http2().await.call(PUT, "x").await;
         assert_eq!(
@@ -383,10 +383,10 @@ async fn a_failing_backend_is_ejected_and_comes_back() {
     .await;
     let good = TestBackend::echo("good").await;
 
-    let mut config = test_config();
-    config.check.interval = Duration::from_secs(3600);
-    config.thresholds.eject_base = Duration::from_secs(30);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.interval = Duration::from_secs(3600);
+    settings.thresholds.eject_base = Duration::from_secs(30);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [bad.addr, good.addr]);
     fixture.wait_until_usable(Kind::Web, 2).await;
 
@@ -478,7 +478,7 @@ async fn nodes_are_tried_even_if_none_is_ready() {
     .await;
     node.readyz_status.store(503, SeqCst);
 
-    let fixture = Fixture::start(test_config()).await;
+    let fixture = Fixture::start(test_settings()).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture
         .wait_until(Kind::Node, "down", |pool| {
@@ -554,11 +554,11 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
 async fn response_timeout_returns_504_without_a_retry() {
     let app = TestBackend::start(|_| std::future::pending()).await;
     let other = TestBackend::echo("other").await;
-    let mut config = test_config();
-    config.limits.response_timeout = RESPONSE_TIMEOUT;
+    let mut settings = test_settings();
+    settings.limits.response_timeout = RESPONSE_TIMEOUT;
     // A single health check, because another one could time out when the clock skips ahead.
-    config.check.interval = Duration::from_secs(3600);
-    let fixture = Fixture::start(config).await;
+    settings.check.interval = Duration::from_secs(3600);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [app.addr, other.addr]);
     fixture.wait_until_usable(Kind::Web, 2).await;
 
@@ -616,9 +616,9 @@ pub(crate) async fn start_freezable_node()
 async fn reads_on_a_frozen_node_are_retried_on_another() {
     let (addr, freeze) = start_freezable_node().await;
     let good = TestBackend::echo("good").await;
-    let mut config = test_config();
-    config.check.timeout = Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [addr, good.addr]);
     fixture.wait_until_usable(Kind::Node, 2).await;
 
@@ -660,8 +660,8 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
 
 #[tokio::test]
 async fn forwarding_loop_returns_508() {
-    let first = Fixture::start(test_config()).await;
-    let second = Fixture::start(test_config()).await;
+    let first = Fixture::start(test_settings()).await;
+    let second = Fixture::start(test_settings()).await;
     first.resolver.set("apps", [second.addr(Kind::Web)]);
     second.resolver.set("apps", [first.addr(Kind::Web)]);
     for fixture in [&first, &second] {
@@ -719,9 +719,9 @@ async fn a_connection_that_takes_no_more_requests_is_replaced() {
         }
     });
 
-    let mut config = test_config();
-    config.limits.http2_connections = 1;
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.limits.http2_connections = 1;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 

@@ -10,9 +10,9 @@ use crate::support::*;
 const GET: &str = "GET / HTTP/1.1|host: a||";
 
 async fn start_with_response_timeout() -> ScriptedBackend {
-    let mut config = test_config();
-    config.limits.response_timeout = RESPONSE_TIMEOUT;
-    ScriptedBackend::with_config(config).await
+    let mut settings = test_settings();
+    settings.limits.response_timeout = RESPONSE_TIMEOUT;
+    ScriptedBackend::with_settings(settings).await
 }
 
 #[tokio::test]

@@ -17,8 +17,8 @@ use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use loadbalancer::{
-    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, Options,
-    PoolConfig, PoolSnapshot, Resolve, Seed, Thresholds,
+    BackendSnapshot, Balancer, CheckTiming, Handover, Kind, Limits, ListenerLimits, PoolConfig,
+    PoolSnapshot, PublishedPorts, Resolve, Seed, Settings, Thresholds,
 };
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -268,9 +268,9 @@ impl Resolve for FakeResolver {
     }
 }
 
-/// A configuration with short intervals. The balancer finds its backends by resolving the host
+/// Settings with short intervals. The balancer finds its backends by resolving the host
 /// names `nodes` and `apps`.
-pub(crate) fn test_config() -> Config {
+pub(crate) fn test_settings() -> Settings {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
     // The port has no effect, because `FakeResolver` has complete addresses for these names.
     let default_port = 1;
@@ -284,7 +284,7 @@ pub(crate) fn test_config() -> Config {
         files: Vec::new(),
     };
 
-    Config {
+    Settings {
         nodes: Some(pool_config("--listen-client", "nodes")),
         web: Some(pool_config("--listen-http", "apps")),
         stats: any_port,
@@ -310,6 +310,12 @@ pub(crate) fn test_config() -> Config {
         backend_tls: None,
         store: None,
         login: Arc::default(),
+        trusted_proxies: Vec::new(),
+        has_cache: true,
+        published_ports: PublishedPorts::default(),
+        writes_per_minute: None,
+        requests_per_client: None,
+        handover: Handover::Disabled,
     }
 }
 
@@ -322,7 +328,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// Starts a balancer for these nodes and waits until they are up.
     pub(crate) async fn with_nodes(nodes: &[&TestBackend]) -> Fixture {
-        let fixture = Self::start(test_config()).await;
+        let fixture = Self::start(test_settings()).await;
         fixture
             .resolver
             .set("nodes", nodes.iter().map(|backend| backend.addr));
@@ -332,7 +338,7 @@ impl Fixture {
 
     /// Starts a balancer for these web apps and waits until they are up.
     pub(crate) async fn with_apps(apps: &[&TestBackend]) -> Fixture {
-        let fixture = Self::start(test_config()).await;
+        let fixture = Self::start(test_settings()).await;
         fixture
             .resolver
             .set("apps", apps.iter().map(|backend| backend.addr));
@@ -340,15 +346,9 @@ impl Fixture {
         fixture
     }
 
-    pub(crate) async fn start(config: Config) -> Fixture {
-        Fixture::start_with(config, &Options::default()).await
-    }
-
-    pub(crate) async fn start_with(config: Config, options: &Options) -> Fixture {
+    pub(crate) async fn start(settings: Settings) -> Fixture {
         let resolver = FakeResolver::default();
-        let balancer = Balancer::start_with(config, options, Arc::new(resolver.clone()))
-            .await
-            .unwrap();
+        let balancer = settings.start(Arc::new(resolver.clone())).await.unwrap();
         Fixture { balancer, resolver }
     }
 

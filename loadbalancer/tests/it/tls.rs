@@ -15,7 +15,9 @@ use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Fixture, GRPC_OK, TIMEOUT, TestBackend, full_body, get_request, test_config};
+use crate::support::{
+    Fixture, GRPC_OK, TIMEOUT, TestBackend, full_body, get_request, test_settings,
+};
 
 /// The port of a seed whose URL has none.
 const DEFAULT_PORT: u16 = 1;
@@ -100,12 +102,15 @@ async fn certificates_of_backends_must_match_their_names() {
     let matching_addr = start_tls_proxy(&backend, server_tls(matching_cert, Some(ca.cert()))).await;
     let mismatched_addr = start_tls_proxy(&wrong_host, server_tls(mismatched_cert, None)).await;
 
-    let mut config = test_config();
-    config.backend_tls = Some(client_tls(&ca, Some(balancer_cert)));
-    for pool in [&mut config.nodes, &mut config.web].into_iter().flatten() {
+    let mut settings = test_settings();
+    settings.backend_tls = Some(client_tls(&ca, Some(balancer_cert)));
+    for pool in [&mut settings.nodes, &mut settings.web]
+        .into_iter()
+        .flatten()
+    {
         pool.seeds = vec![Seed::parse("https://nodes", DEFAULT_PORT).unwrap()];
     }
-    let fixture = Fixture::start(config).await;
+    let fixture = Fixture::start(settings).await;
     fixture
         .resolver
         .set("nodes", [matching_addr, mismatched_addr]);
@@ -147,10 +152,10 @@ async fn tls_listener_serves_https_and_redirects_plain_http() {
     })
     .await;
 
-    let mut config = test_config();
+    let mut settings = test_settings();
     let tls = server_tls(ca.issue("balancer", CertificateOptions::default()), None);
-    config.web.as_mut().unwrap().tls = Some(tls);
-    let fixture = Fixture::start(config).await;
+    settings.web.as_mut().unwrap().tls = Some(tls);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [backend.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
@@ -211,13 +216,13 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     .await;
 
     let tls = server_tls(ca.issue("server", CertificateOptions::default()), None);
-    let mut config = test_config();
-    config.backend_tls = Some(client_tls(&ca, None));
-    let web = config.web.as_mut().unwrap();
+    let mut settings = test_settings();
+    settings.backend_tls = Some(client_tls(&ca, None));
+    let web = settings.web.as_mut().unwrap();
     let url = format!("https://{}", start_tls_proxy(&backend, tls.clone()).await);
     web.seeds = vec![Seed::parse(&url, DEFAULT_PORT).unwrap()];
     web.tls = Some(tls);
-    let fixture = Fixture::start(config).await;
+    let fixture = Fixture::start(settings).await;
     fixture.wait_until_usable(Kind::Web, 1).await;
 
     let stream = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();

@@ -36,8 +36,8 @@ async fn start_rejecting_backend(response: &'static [u8]) -> SocketAddr {
 }
 
 async fn start_balancer(app: SocketAddr) -> Fixture {
-    let fixture = Fixture::start(test_config()).await;
-    // `apps` is the host name under which `test_config` looks for web apps.
+    let fixture = Fixture::start(test_settings()).await;
+    // `apps` is the host name under which `test_settings` looks for web apps.
     fixture.resolver.set("apps", [app]);
     fixture.wait_until_usable(Kind::Web, 1).await;
     fixture

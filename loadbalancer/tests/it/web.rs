@@ -23,10 +23,10 @@ async fn files_are_served_below_their_path() {
     fs::write(public.join(".well-known/known"), "known").unwrap();
 
     let backend = TestBackend::echo("app").await;
-    let mut config = test_config();
-    let web = config.web.as_mut().unwrap();
+    let mut settings = test_settings();
+    let web = settings.web.as_mut().unwrap();
     web.files = vec![format!("/assets={}", public.display()).parse().unwrap()];
-    let fixture = Fixture::start(config).await;
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("apps", [backend.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
@@ -177,15 +177,15 @@ async fn a_get_can_have_a_body() {
 
 #[tokio::test]
 async fn http_is_redirected_to_https() {
-    let mut config = test_config();
+    let mut settings = test_settings();
     let port_count = 1;
     let port = kv_process::ports::reserve(port_count).unwrap();
     let listen = format!("127.0.0.1:{port}").parse().unwrap();
-    config.redirect = Some(Redirect {
+    settings.redirect = Some(Redirect {
         listen,
         https_port: 8443,
     });
-    let _fixture = Fixture::start(config).await;
+    let _fixture = Fixture::start(settings).await;
 
     let (response, _) = send_http1(listen, get_request("/cart?a=b")).await;
     assert_eq!(response.status(), 308);
@@ -197,15 +197,15 @@ async fn http_is_redirected_to_https() {
 
 #[tokio::test]
 async fn unknown_path_returns_503_until_routes_are_loaded() {
-    let mut config = test_config();
-    let web = config.web.as_mut().unwrap();
+    let mut settings = test_settings();
+    let web = settings.web.as_mut().unwrap();
     web.has_routes = true;
     web.seeds = Vec::new();
     // The balancer reads its routes from the store, which is unreachable here.
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
-    config.store = Some(kv_client::Client::new(store).unwrap());
+    settings.store = Some(kv_client::Client::new(store).unwrap());
 
-    let (response, text) = Fixture::start(config)
+    let (response, text) = Fixture::start(settings)
         .await
         .send_http1(Kind::Web, get_request("/orders/7"))
         .await;

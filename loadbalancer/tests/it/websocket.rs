@@ -89,11 +89,11 @@ async fn either_side_can_finish_after_the_other_has_closed() {
 async fn a_socket_counts_as_a_request_and_is_logged_when_it_ends() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let mut config = test_config();
+    let mut settings = test_settings();
     // A client gets at most half of this, so its second socket is rejected.
-    config.limits.in_flight_max = 2;
-    config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Combined).unwrap()));
-    let mut scripted = ScriptedBackend::with_config(config).await;
+    settings.limits.in_flight_max = 2;
+    settings.access_log = Some(Arc::new(AccessLog::open(&file, Format::Combined).unwrap()));
+    let mut scripted = ScriptedBackend::with_settings(settings).await;
 
     let (mut client, mut backend) = open_websocket(&mut scripted).await;
     assert_ping_pong(&mut client, &mut backend).await;
@@ -224,9 +224,9 @@ async fn a_socket_ends_when_its_node_freezes() {
     })
     .await;
 
-    let mut config = test_config();
-    config.check.timeout = std::time::Duration::from_millis(500);
-    let fixture = Fixture::start(config).await;
+    let mut settings = test_settings();
+    settings.check.timeout = std::time::Duration::from_millis(500);
+    let fixture = Fixture::start(settings).await;
     fixture.resolver.set("nodes", [node.addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_node::{Change, Node, internals::is_membership};
+use kv_node::{Change, Node, is_membership};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 

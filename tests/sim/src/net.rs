@@ -18,10 +18,7 @@ use futures::{FutureExt, stream};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use kv_node::{
-    ClientPort, PeerPort,
-    internals::{CachingResolver, Dial, Port, Transport, TransportError},
-};
+use kv_node::{CachingResolver, ClientPort, Dial, PeerPort, Port, Transport, TransportError};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,

@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 use anyhow::ensure;
 use clap::Parser;
 use kv_archive::Archive;
-use kv_node::internals::{Settings, Upstream};
+use kv_node::{Settings, Upstream};
 use object_store::{ObjectStore, memory::InMemory};
 
 use crate::{
@@ -82,7 +82,7 @@ pub(crate) fn node_settings(
     ensure!(args.data_dir.is_none(), "each node gets its own --data-dir");
     args.data_dir = Some(storage.data_dir(process.host)?);
 
-    let mut settings = kv_node::internals::settings(args)?;
+    let mut settings = args.into_settings()?;
     // `--compatible-with` stands in for the earlier release itself: the node keeps that release's
     // formats, but no longer tells its leader that it can read newer entries.
     settings.compatible_with = None;

@@ -2,7 +2,7 @@
 //!
 //! A history is the record of client operations that `quorate_checkers` verifies after a run.
 
-use kv_node::internals::Transport;
+use kv_node::Transport;
 use kv_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
     v3lockpb::{self as lockpb, lock_client::LockClient},
@@ -41,7 +41,7 @@ pub(crate) fn is_certainly_not_executed(request: &Request, status: &Status) -> b
 
     let is_transport_error = std::error::Error::source(status).is_some();
     if is_transport_error {
-        return kv_node::internals::was_never_accepted(status);
+        return kv_node::was_never_accepted(status);
     }
 
     NOT_EXECUTED_MESSAGES.contains(&status.message())

@@ -2,51 +2,11 @@
 
 use std::time::Duration;
 
-use clap::Subcommand;
-
 use crate::{parse_duration, values::GroupedDigitsParser};
-
-/// The kinds of load.
-#[derive(Clone, Debug, Subcommand)]
-pub enum BenchCommand {
-    /// Write random keys
-    #[command(after_help = CLEANUP_HELP)]
-    Put(BenchArgs),
-    /// Create keys, each in a transaction that fails if the key exists, as Kubernetes does
-    #[command(after_help = CLEANUP_HELP)]
-    Create(BenchArgs),
-    /// Read random keys, one per request
-    #[command(after_help = CLEANUP_HELP)]
-    Range(RangeBenchArgs),
-    /// Read and write random keys
-    #[command(after_help = CLEANUP_HELP)]
-    Mixed(MixedArgs),
-    /// Write keys that are watched, and measure how soon the watchers receive the events
-    #[command(after_help = WATCH_HELP)]
-    Watch(WatchBenchArgs),
-    /// Grant leases, and renew them
-    #[command(after_help = LEASE_HELP)]
-    Lease(LeaseBenchArgs),
-}
-
-const WATCH_HELP: &str = "\
-Every watcher follows all keys with the prefix, on a separate stream. The watch row counts the events of all watchers; \
-its latency is the time from when a put was sent until a watcher received the event. Idle watchers follow keys that \
-are never written. The keys are deleted afterwards.";
-
-const LEASE_HELP: &str = "\
-Sends all grants first, then the renewals, on one stream per client. The leases are revoked afterwards.
-Ctrl-C ends the load and prints the results so far.";
-
-pub(crate) const CLEANUP_HELP: &str = "\
-The keys stay in the store unless --clean is set. To delete them later:
-  kv-client del quorate-bench/ --prefix
-Ctrl-C ends the load and prints the results so far.
-Errors are counted by kind. The exit code is 0 if at least one request succeeded.";
 
 /// Arguments of the loads that read and write keys.
 #[derive(Clone, Debug, clap::Args)]
-pub struct BenchArgs {
+pub(crate) struct BenchArgs {
     /// Requests in flight at once
     #[arg(long, default_value_t = 128, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub clients: u32,
@@ -87,7 +47,7 @@ pub struct BenchArgs {
 
 /// How reads are done.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct ReadArgs {
+pub(crate) struct ReadArgs {
     /// Linearizable or serializable reads
     #[arg(long, default_value = "l")]
     pub consistency: crate::Consistency,
@@ -95,7 +55,7 @@ pub struct ReadArgs {
 
 /// Arguments of `bench range`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RangeBenchArgs {
+pub(crate) struct RangeBenchArgs {
     /// Arguments of the loads that read and write keys.
     #[command(flatten)]
     pub common: BenchArgs,
@@ -106,7 +66,7 @@ pub struct RangeBenchArgs {
 
 /// Arguments of `bench mixed`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct MixedArgs {
+pub(crate) struct MixedArgs {
     /// Arguments of the loads that read and write keys.
     #[command(flatten)]
     pub common: BenchArgs,
@@ -120,7 +80,7 @@ pub struct MixedArgs {
 
 /// Arguments of `bench watch`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct WatchBenchArgs {
+pub(crate) struct WatchBenchArgs {
     /// Watchers that receive every event
     #[arg(long, default_value_t = 10, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=100_000)))]
     pub watchers: u32,
@@ -156,7 +116,7 @@ pub struct WatchBenchArgs {
 
 /// Arguments of `bench lease`.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct LeaseBenchArgs {
+pub(crate) struct LeaseBenchArgs {
     /// Clients, each with one request in flight at a time
     #[arg(long, default_value_t = 64, value_parser = GroupedDigitsParser(clap::value_parser!(u32).range(1..=65_536)))]
     pub clients: u32,

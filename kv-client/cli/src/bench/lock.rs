@@ -16,7 +16,7 @@ use super::lease::{SERVER_CHOSEN_LEASE_ID, revoke_with_failover};
 use super::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
 use super::progress::Progress;
 use super::report::{BenchReport, summarize_latencies};
-use super::run::{connect, exit_status, join_clients, log_in, on_interrupt, warn_if_unoptimized};
+use super::run::{connect, exit_status, join_clients, log_in, on_interrupt};
 use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::GroupedDigitsParser};
 
 /// A client replaces its lease when half of this time has passed.
@@ -72,7 +72,6 @@ struct GrantedLease {
 }
 
 pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, Failure> {
-    warn_if_unoptimized();
     let connections = connect(global, args.conns).await?;
     let auth = log_in(global, &connections).await;
     let rate_limit = None;

@@ -7,6 +7,7 @@
 //! retried, except when `bench kube` creates pods.
 
 mod args;
+mod command;
 mod kube;
 mod lease;
 mod load;
@@ -16,11 +17,5 @@ mod report;
 mod run;
 mod watch;
 
-pub(crate) use args::CLEANUP_HELP;
-pub use args::{
-    BenchArgs, BenchCommand, LeaseBenchArgs, MixedArgs, RangeBenchArgs, ReadArgs, WatchBenchArgs,
-};
-pub use kube::KubeArgs;
-pub(crate) use kube::run as run_kube;
-pub(crate) use lock::{LockBenchArgs, run as run_lock};
-pub(crate) use run::{WorkloadResults, WriteWorkload, run, run_update, run_workload};
+pub(crate) use command::{BenchCommand, run};
+pub(crate) use run::{WorkloadResults, WriteWorkload, run_workload};

@@ -4,19 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_process::errln;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::args::{BenchArgs, BenchCommand};
+use super::args::BenchArgs;
 use super::load::{
     self, KeyGenerator, KeyOrder, LoadPlan, LoadResults, Pacer, ValueGenerator, WriteMode,
 };
 use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::KvReport;
-use super::{lease, watch};
-use crate::unoptimized::BUILD_WARNING;
 use crate::{Consistency, Exit, Failure, Global, Interrupts, WriteOut, print};
 use kv_client::Error;
 use kv_client::internals::Auth;
@@ -27,47 +24,20 @@ use kv_client::internals::{Connection, Dialer};
 const FILL_CLIENTS: u32 = 128;
 
 /// A benchmark whose requests each read or write a single key.
-struct KvLoad<'a> {
-    name: &'static str,
-    args: &'a BenchArgs,
-    consistency: Consistency,
-    write_percent: u8,
-    write_mode: WriteMode,
-}
-
-/// Runs one load and prints its report.
-pub(crate) async fn run(global: &Global, command: &BenchCommand) -> Result<Exit, Failure> {
-    warn_if_unoptimized();
-    let load = match command {
-        BenchCommand::Put(args) => KvLoad::write_only("put", args, WriteMode::Put),
-        BenchCommand::Create(args) => KvLoad::write_only("create", args, WriteMode::Create),
-        BenchCommand::Range(args) => KvLoad {
-            consistency: args.read.consistency,
-            write_percent: 0,
-            ..KvLoad::write_only("range", &args.common, WriteMode::Put)
-        },
-        BenchCommand::Mixed(args) => KvLoad {
-            consistency: args.read.consistency,
-            write_percent: args.write_percent,
-            ..KvLoad::write_only("mixed", &args.common, WriteMode::Put)
-        },
-        BenchCommand::Watch(args) => return Box::pin(watch::run(global, args)).await,
-        BenchCommand::Lease(args) => return Box::pin(lease::run(global, args)).await,
-    };
-
-    load.run(global).await
-}
-
-/// Runs `bench update`.
-pub(crate) async fn run_update(global: &Global, args: &BenchArgs) -> Result<Exit, Failure> {
-    warn_if_unoptimized();
-    KvLoad::write_only("update", args, WriteMode::Update)
-        .run(global)
-        .await
+pub(super) struct KvLoad<'a> {
+    pub(super) name: &'static str,
+    pub(super) args: &'a BenchArgs,
+    pub(super) consistency: Consistency,
+    pub(super) write_percent: u8,
+    pub(super) write_mode: WriteMode,
 }
 
 impl<'a> KvLoad<'a> {
-    fn write_only(name: &'static str, args: &'a BenchArgs, write_mode: WriteMode) -> KvLoad<'a> {
+    pub(super) fn write_only(
+        name: &'static str,
+        args: &'a BenchArgs,
+        write_mode: WriteMode,
+    ) -> KvLoad<'a> {
         KvLoad {
             name,
             args,
@@ -125,7 +95,7 @@ impl<'a> KvLoad<'a> {
         }
     }
 
-    async fn run(&self, global: &Global) -> Result<Exit, Failure> {
+    pub(super) async fn run(&self, global: &Global) -> Result<Exit, Failure> {
         let args = self.args;
         // Reject an invalid key size before connecting.
         key_generator(args)?;
@@ -191,12 +161,6 @@ pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinS
         stop();
     });
     Ok(interrupt_task)
-}
-
-pub(super) fn warn_if_unoptimized() {
-    if let Some(warning) = BUILD_WARNING {
-        errln!("warning: {warning}");
-    }
 }
 
 /// A benchmark fails only if none of its requests has succeeded.

@@ -1,24 +1,12 @@
 //! `-o` and `--output`, kubectl's names for `--write-out`.
-//!
-//! They are not part of the released `GlobalArgs`, because a program that includes it may have its
-//! own `-o`.
 
 use clap::{Arg, Command};
 
 const WRITE_OUT_ID: &str = "write_out";
-const SHORT_ALIAS: char = 'o';
-const LONG_ALIAS: &str = "output";
+pub(super) const SHORT_ALIAS: char = 'o';
+pub(super) const LONG_ALIAS: &str = "output";
 
-/// Adds the aliases if `flag` is `--write-out`.
-pub(super) fn add(flag: Arg) -> Arg {
-    if flag.get_id() != WRITE_OUT_ID {
-        return flag;
-    }
-    flag.visible_short_alias(SHORT_ALIAS)
-        .visible_alias(LONG_ALIAS)
-}
-
-/// Reverses [`add`].
+/// Removes the aliases if `flag` is `--write-out`.
 pub(crate) fn remove(flag: Arg) -> Arg {
     if flag.get_id() != WRITE_OUT_ID {
         return flag;

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use crate::{
     exit::Failure,
-    key_args::{PutArgs, PutExtra},
+    key_args::PutArgs,
     lines::{INPUT_BYTES_MAX, SharedStdin},
 };
 
@@ -29,10 +29,10 @@ pub(super) enum ValueSource<'a> {
 }
 
 impl<'a> ValueSource<'a> {
-    pub(super) fn from_args(args: &PutArgs, extra: &'a PutExtra) -> ValueSource<'a> {
-        match (&args.value, extra.file.as_deref()) {
+    pub(super) fn from_args(args: &'a PutArgs) -> ValueSource<'a> {
+        match (&args.write.value, args.file.as_deref()) {
             (Some(value), _) => ValueSource::Argument(value.clone()),
-            _ if args.ignore_value => ValueSource::Argument(Bytes::new()),
+            _ if args.write.ignore_value => ValueSource::Argument(Bytes::new()),
             (_, Some(file)) if file != Path::new("-") => ValueSource::File(file),
             _ => ValueSource::Stdin,
         }

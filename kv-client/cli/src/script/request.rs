@@ -13,7 +13,7 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Reque
 use super::LineError;
 use crate::{
     exit::Failure,
-    key_args::{DelArgs, PutArgs, RangeArgs, RevisionArgs},
+    key_args::{DelArgs, RangeArgs, RevisionArgs, WriteArgs},
     output::RangeView,
     values::is_flag_with_typographic_dash,
     words::{self, SplitLine},
@@ -37,7 +37,7 @@ enum RequestLine {
         #[arg(long = "print-value-only")]
         _print_value_only: bool,
     },
-    Put(PutArgs),
+    Put(WriteArgs),
     Del(DelArgs),
 }
 

@@ -34,7 +34,7 @@ use crate::{
 
 /// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// A Quorate or etcd backup (a file or URL, optionally gzip, zip or encrypted); the URL of an
     /// archive; or the data directory of a stopped etcd
     file: PathBuf,

@@ -30,7 +30,7 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     let code = output.status.code().unwrap();
     let mut stderr = String::from_utf8(output.stderr).unwrap();
     // `bench` warns if the build is not optimized, whatever its outcome.
-    if let (["bench", ..], Some(warning)) = (args, kv_cli::internals::BUILD_WARNING) {
+    if let (["bench", ..], Some(warning)) = (args, kv_cli::BUILD_WARNING) {
         stderr = stderr.replacen(&format!("warning: {warning}\n"), "", 1);
     }
 

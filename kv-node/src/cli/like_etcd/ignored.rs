@@ -36,7 +36,9 @@ impl EffectiveSettings<'_> {
     pub(super) fn lack(&self, ignored: &IgnoredSetting) -> bool {
         let IgnoredSetting { flag, value, .. } = ignored;
         let value = value.as_deref().map_or("true", trim_and_unquote);
-        let is_implemented = etcd_flags::FLAGS.iter().all(|other| other.name != flag);
+        let is_implemented = etcd_flags::ETCD_FLAGS
+            .iter()
+            .all(|other| other.name != flag);
         let is_as_in_etcd = self.value(ETCD_LINK_FLAG).is_some()
             && SET_BY_ETCD_PACKAGES.split(' ').any(|name| name == flag);
 

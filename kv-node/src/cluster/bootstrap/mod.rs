@@ -78,14 +78,6 @@ impl Bootstrap {
         !matches!(self, Bootstrap::Static { .. })
     }
 
-    /// The token of a fixed list.
-    pub(crate) fn token(&self) -> Option<&str> {
-        match self {
-            Bootstrap::Static { token, .. } => Some(token),
-            Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => None,
-        }
-    }
-
     /// The peer URLs at which members may be found. Leaves out names that do not resolve now.
     pub(crate) async fn discovery_urls(&self) -> Vec<String> {
         match self {

@@ -1,8 +1,7 @@
 //! The state of the membership as `GET /v1/cluster/autopilot` returns it. The leader makes the
 //! report (`super::reporting`); any node can be asked for it.
 //!
-//! `kv_client::Autopilot` reads this JSON. That type is released and cannot gain fields, so the
-//! node has its own.
+//! `kv_client::Autopilot` reads this JSON.
 
 use kv_proto::internals::PlannedChange;
 use serde::{Deserialize, Serialize};

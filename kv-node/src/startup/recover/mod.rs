@@ -58,7 +58,6 @@ pub struct Args {
 
 /// Why no new cluster was created.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoverError {
     /// This data directory cannot be read.
     #[error("{}", .0.display())]

@@ -17,7 +17,6 @@ use crate::{
 
 /// Why a node does not start, or cannot continue. The messages of its sources give the details.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RunError {
     /// The flags are invalid. Nothing has been written.
     #[error(transparent)]

@@ -9,7 +9,7 @@ use kv_store::{EngineError, StoreFault};
 use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use tokio::time::Instant;
 
-use super::{REPAIR_INTERVAL_MIN, RunError, Running, open, service_manager};
+use super::{REPAIR_INTERVAL_MIN, RunError, Running, service_manager};
 use crate::{
     cli::settings::Settings,
     data_dir::storage::SALVAGE_HINT,
@@ -17,11 +17,12 @@ use crate::{
     runtime::blocking::block_in_place,
 };
 
-/// Runs a node until `shutdown` resolves or it must stop.
+/// Runs a node in this environment until `shutdown` resolves or it must stop. Unlike
+/// [`run`](crate::run), it does not set up the process.
 ///
 /// # Errors
 /// When it cannot start, or its log or store failed.
-pub async fn run(
+pub async fn run_node(
     settings: Settings,
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
@@ -104,7 +105,7 @@ async fn run_once(
     env: Env,
     shutdown: &mut BoxFuture<'_, ()>,
 ) -> Result<StopReason, RunError> {
-    Box::pin(start_and_run(open(settings).await?, env, shutdown)).await
+    Box::pin(start_and_run(Running::open(settings).await?, env, shutdown)).await
 }
 
 async fn start_and_run(
@@ -257,7 +258,7 @@ mod tests {
     use clap::{Args as _, FromArgMatches as _};
 
     use super::*;
-    use crate::{cli::Args, data_dir::identity::DataDir, startup::running::without_ports};
+    use crate::{cli::Args, data_dir::identity::DataDir};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_shutdown_during_the_start_unlocks_the_directory_although_a_request_is_in_progress() {
@@ -273,8 +274,11 @@ mod tests {
         ];
         let args = flags.into_iter().chain(dir.path().to_str());
         let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(args);
-        let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
-        let running = without_ports(config.into(), DataDir::open(dir.path()).unwrap()).unwrap();
+        let settings = Args::from_arg_matches(&matches)
+            .unwrap()
+            .into_settings()
+            .unwrap();
+        let running = Running::without_ports(settings, DataDir::open(dir.path()).unwrap()).unwrap();
         let _held_by_a_request = running.control.clone();
 
         let mut shutdown: BoxFuture<'_, ()> = Box::pin(async {});

@@ -54,9 +54,12 @@ impl TestNode {
         );
         let args = args.split_whitespace().chain(dir.path().to_str());
         let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(args);
-        let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
+        let settings = Args::from_arg_matches(&matches)
+            .unwrap()
+            .into_settings()
+            .unwrap();
 
-        let mut running = Box::new(Running::open(config).await.unwrap());
+        let mut running = Box::new(Running::open(settings).await.unwrap());
         let node = running.start(Env::real()).await.unwrap();
         let mut serving_rx = node.inner.is_serving.subscribe();
         let wait_result =

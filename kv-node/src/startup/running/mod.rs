@@ -141,46 +141,6 @@ pub struct Running {
     peer_servers: TaskTracker,
 }
 
-/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed
-/// like that of `lifecycle::run`.
-///
-/// # Errors
-/// When the data directory cannot be used, or a port cannot be opened.
-pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>> {
-    Box::pin(Running::open_ports(settings))
-}
-
-/// After a failed start, gives up this member's ID and data if only a new member can take its
-/// place, and the leader can replace it. Returns whether the next start joins as a new member.
-///
-/// # Errors
-/// When the data directory cannot be changed.
-pub async fn prepare_rejoin(
-    running: &Running,
-    error: &RunError,
-    env: &Env,
-) -> Result<bool, RunError> {
-    if error.requires_member_replacement() {
-        Box::pin(running.give_up_membership(env)).await
-    } else {
-        Ok(false)
-    }
-}
-
-/// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
-///
-/// # Errors
-/// When the data directory or the audit log cannot be used.
-pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunError> {
-    let audit = open_audit(&settings)?;
-    let mut backup = Backup::find(&settings.data_dir)?;
-    let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
-
-    let mut running = Running::new(settings, audit, dir, backup_hash, LoadedTls::default())?;
-    running.backup = backup;
-    Ok(running)
-}
-
 fn open_audit(settings: &Settings) -> Result<Option<AuditLog>, RunError> {
     let Some(options) = &settings.audit else {
         return Ok(None);
@@ -220,6 +180,43 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
 }
 
 impl Running {
+    /// Locks the data directory, opens the ports, and starts answering requests. The future is
+    /// boxed like that of `run_node`.
+    ///
+    /// # Errors
+    /// When the data directory cannot be used, or a port cannot be opened.
+    pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>> {
+        Box::pin(Running::open_ports(settings))
+    }
+
+    /// After a failed start, gives up this member's ID and data if only a new member can take its
+    /// place, and the leader can replace it. Returns whether the next start joins as a new member.
+    ///
+    /// # Errors
+    /// When the data directory cannot be changed.
+    pub async fn prepare_rejoin(&self, error: &RunError, env: &Env) -> Result<bool, RunError> {
+        if error.requires_member_replacement() {
+            Box::pin(self.give_up_membership(env)).await
+        } else {
+            Ok(false)
+        }
+    }
+
+    /// A node without ports. The caller passes requests to [`Running::peers`] and
+    /// [`Running::clients`].
+    ///
+    /// # Errors
+    /// When the data directory or the audit log cannot be used.
+    pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunError> {
+        let audit = open_audit(&settings)?;
+        let mut backup = Backup::find(&settings.data_dir)?;
+        let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
+
+        let mut running = Running::new(settings, audit, dir, backup_hash, LoadedTls::default())?;
+        running.backup = backup;
+        Ok(running)
+    }
+
     async fn open_ports(mut settings: Settings) -> Result<Running, RunError> {
         // Invalid flags must be found before anything is written to disk.
         let mut tls = settings.tls.load()?;

@@ -99,7 +99,6 @@ fn parse_service_name(text: &str) -> Result<String, &'static str> {
 
 /// Why the flags do not describe an instance.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Invalid {
     /// Balancers would ignore the announcement, or a part of it.
     #[error("cannot announce this: {0}")]

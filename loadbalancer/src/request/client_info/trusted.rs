@@ -18,7 +18,6 @@ pub struct AddressRange(IpNet);
     "expected an IP address or a range, such as 10.0.0.7, 10.0.0.0/8 or fd00::/8, without a name or a port; \
      separate several with commas"
 )]
-#[non_exhaustive]
 pub struct InvalidRange;
 
 impl AddressRange {

@@ -127,8 +127,8 @@ mod tests {
     use super::*;
     use crate::backend::health::{FailureKind, Thresholds};
     use crate::backend::{Backend, LastCheck};
+    use crate::config::PublishedPorts;
     use crate::pool::Pool;
-    use crate::stats::links::PublishedPorts;
     use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;
 

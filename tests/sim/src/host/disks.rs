@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use kv_node::internals::{StoredIdentity, recovered_identity};
+use kv_node::{StoredIdentity, recovered_identity};
 use kv_store::{Store, sim::SimDir};
 use kv_wal::{Drive, Driven, Wal, sim::SimDisk};
 use parking_lot::Mutex;

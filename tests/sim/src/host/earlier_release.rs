@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_node::internals::Formats;
+use kv_node::Formats;
 use kv_wal::Wal;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kv_node::{Env, Node, Running, internals::prepare_rejoin};
+use kv_node::{Env, Node, Running};
 use kv_process::internals::format_with_causes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -130,7 +130,7 @@ async fn start_node(running: &mut Running, env: &Env, may_rejoin: bool) -> Resul
         Err(error) => return Err(Exit::Error(format_with_causes(&error))),
     };
 
-    Err(match prepare_rejoin(running, &error, env).await {
+    Err(match running.prepare_rejoin(&error, env).await {
         Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
         Ok(false) => Exit::Error(format_with_causes(&error)),
         Err(rejoin_error) => Exit::Error(format_with_causes(&rejoin_error)),

@@ -13,10 +13,7 @@ use std::{
     time::Duration,
 };
 
-use kv_node::{
-    Env, Node, RunError, Running,
-    internals::{CachingResolver, DataDir, Formats, StoredIdentity, without_ports},
-};
+use kv_node::{CachingResolver, DataDir, Env, Formats, Node, RunError, Running, StoredIdentity};
 use kv_store::sim::SimDir;
 use kv_wal::{
     Wal,
@@ -231,7 +228,7 @@ impl Machine {
         let formats = settings.formats;
         let resolver = settings.name_resolver.clone();
         // Opens the node without binding any socket.
-        let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
+        let running = Running::without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
         if has_left_cluster {
             // The node has cleared its data directory to join again, but a directory in memory
             // holds only the identity.

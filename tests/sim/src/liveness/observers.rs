@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use kv_node::internals::Transport;
+use kv_node::Transport;
 use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
 use parking_lot::Mutex;
 use quorate_checkers::{

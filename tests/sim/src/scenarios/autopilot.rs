@@ -12,10 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{Command, Put};
-use kv_node::{
-    Node,
-    internals::{AutopilotReport, MemberHealth, Role},
-};
+use kv_node::{AutopilotReport, MemberHealth, Node, Role};
 use kv_proto::internals::PlannedChange;
 use parking_lot::Mutex;
 use tokio::{

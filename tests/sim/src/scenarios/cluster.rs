@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use kv_node::{Env, internals::Transport};
+use kv_node::{Env, Transport};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tower::ServiceExt;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::Request;
-use kv_node::{Env, internals::Transport};
+use kv_node::{Env, Transport};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tonic::{body::Body, transport::Endpoint};

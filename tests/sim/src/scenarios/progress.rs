@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, Request, Response, StatusCode};
-use kv_node::internals::{AutopilotReport, Dial, MemberHealth};
+use kv_node::{AutopilotReport, Dial, MemberHealth};
 use kv_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
 use serde_json::Value;
 use tokio::{

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use http_body_util::{BodyExt, Full};
 use kv_core::internals::{implicit_lease_id, ttl_request};
-use kv_node::internals::{Transport, was_never_accepted};
+use kv_node::{Transport, was_never_accepted};
 use kv_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
     internals::messages::TOO_MANY_LEASES,

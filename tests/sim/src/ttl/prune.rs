@@ -127,7 +127,7 @@ async fn run_prune(api: &mut Api, flags: &[&str]) -> Result<u64, Failed> {
     };
     bridge::attach(&client, api.client.net.clone(), process);
 
-    let revoked = Box::pin(kv_cli::internals::run_lease_prune(&client, flags)).await;
+    let revoked = Box::pin(kv_cli::run_lease_prune(&client, flags)).await;
     api.client.trace.log(format_args!(
         "lease prune {flags:?} at node {node}: {revoked:?}"
     ));

@@ -33,7 +33,7 @@ pub(super) enum Phase {
 /// Create, update, watch and list pods, as the Kubernetes API server does
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "kube", after_help = HELP)]
-pub struct KubeArgs {
+pub(crate) struct KubeArgs {
     /// Phases to run, in this order
     #[arg(value_name = "PHASE", value_delimiter = ',', default_values = ["create", "update", "list"])]
     pub(super) phases: Vec<Phase>,

@@ -16,14 +16,14 @@ use kv_client::{Client, internals::Auth};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub use self::args::KubeArgs;
+pub(super) use self::args::KubeArgs;
 use self::{
     args::Phase, pods::PodGenerator, reads::PodReader, watchers::Watchers, writes::PodWriter,
 };
 use super::load::{Latencies, LoadResults, Pacer};
 use super::progress::{PROGRESS_INTERVAL, Progress};
 use super::report::{BenchReport, ReportRow, summarize_latencies};
-use super::run::{connect, exit_status, log_in, warn_if_unoptimized};
+use super::run::{connect, exit_status, log_in};
 use crate::{Exit, Failure, Global, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
@@ -36,7 +36,6 @@ pub(crate) async fn run(global: &Global, args: &KubeArgs) -> Result<Exit, Failur
         ));
     }
 
-    warn_if_unoptimized();
     let client = global.connect(global.config())?;
     let mut bench = KubeBench {
         global,
