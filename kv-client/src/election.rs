@@ -1,269 +1,160 @@
-//! Leader elections.
-
-use std::collections::{BTreeMap, VecDeque};
+//! Elections whose guards resign. An election is a lock whose holder publishes a value.
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::request_op::Request;
-use kv_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
-    WatchCreateRequest,
-};
-use kv_proto::mvccpb::event::EventType;
-use kv_proto::mvccpb::{Event, KeyValue};
+use kv_proto::etcdserverpb::{Compare, PutRequest};
 
-use crate::cursor::event_revision;
-use crate::lock_queue::{self, QueueEntry};
-use crate::{Client, Error, Lease, LeaseLoss, Watch, WatchItem, prefix_end};
+use crate::keys::{put_request, to_bytes};
+use crate::lock_queue::{self, request_op};
+use crate::{Client, Error, LeaseLoss, Mutex, MutexGuard, Observe};
 
-/// The leadership in an election. It lasts until [`Leadership::resign`] or until the lease ends.
-/// Prefer [`Election`](crate::Election): dropping a `Leadership` does not end it, and it neither
-/// keeps its lease alive nor reports its loss.
+/// Chooses one leader among tasks and processes. Created by [`Client::election`].
+///
+/// An election works like a [`Mutex`] whose holder publishes a value, such as its address.
+/// Candidates share their queue with `etcdctl elect` and etcd's Election service.
+#[derive(Clone, Debug)]
+pub struct Election {
+    mutex: Mutex,
+}
+
+/// The leadership in an [`Election`], which is given up when the guard is dropped.
+///
+/// A leader can be replaced without noticing it in time, so its writes need fencing. [`MutexGuard`]
+/// explains that, and why to call [`LeaderGuard::resign`] before an exit.
 #[derive(Debug)]
-#[must_use = "the leadership lasts until it is resigned or the lease ends"]
-pub struct Leadership {
+#[must_use = "the leadership ends when the guard is dropped"]
+pub struct LeaderGuard {
     client: Client,
-    entry: QueueEntry,
-    lease: i64,
+    guard: MutexGuard,
 }
 
 impl Client {
-    /// Enters the named election under a lease, waits to become its leader, and publishes `value`.
-    /// Compatible with `etcdctl elect` and etcd's Election service. If the future is dropped while
-    /// it waits, it remains a candidate until the lease ends, and tasks that share a lease lead
-    /// together. Prefer [`Client::election`], which has neither pitfall.
+    /// The election with this name. Sends nothing.
     ///
-    /// # Errors
-    /// As [`Client::lock`].
-    pub async fn campaign(
-        &self,
-        lease: &Lease,
-        name: &[u8],
-        value: Bytes,
-    ) -> Result<Leadership, Error> {
-        let entry = lock_queue::acquire(self, lease, name, value.clone()).await?;
-        let leadership = Leadership {
-            client: self.clone(),
-            entry,
-            lease: lease.id(),
-        };
-
-        let request = RangeRequest {
-            key: leadership.entry.key.clone(),
-            ..Default::default()
-        };
-        // The entry may be from an earlier campaign with the same lease, and contain another value.
-        let response = self.range(request).await?;
-        if response.kvs.first().is_some_and(|kv| kv.value != value) {
-            leadership.proclaim(value).await?;
-        }
-
-        Ok(leadership)
-    }
-
-    /// Observes the current leader of the election with this name, and every later one.
-    pub fn observe(&self, name: &[u8]) -> Observe {
-        Observe {
-            client: self.clone(),
-            prefix: lock_queue::queue_prefix(name),
-            candidates: BTreeMap::new(),
-            watch: None,
-            unapplied_events: VecDeque::new(),
-            last_returned_leader: None,
-            header: ResponseHeader::default(),
+    /// ```no_run
+    /// # async fn schedule_jobs() {}
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
+    /// let leader = client.election("elections/scheduler").campaign("host-1").await?;
+    /// tokio::select! {
+    ///     () = schedule_jobs() => {}
+    ///     loss = leader.lost() => eprintln!("no longer the leader: {loss}"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
+        Election {
+            mutex: self.mutex(name),
         }
     }
 }
 
-impl Leadership {
-    /// The key of the leader.
-    pub fn key(&self) -> &Bytes {
-        &self.entry.key
+impl Election {
+    /// Sets the TTL in seconds, as [`Mutex::with_ttl`] does.
+    #[must_use]
+    pub fn with_ttl(self, ttl_s: i64) -> Election {
+        Election {
+            mutex: self.mutex.with_ttl(ttl_s),
+        }
     }
 
-    /// The fencing token: larger than that of every earlier leader.
-    pub fn revision(&self) -> i64 {
-        self.entry.create_revision
+    /// Waits to become the leader, with `value` as what it publishes. Cancel-safe: a future that is
+    /// dropped is no longer a candidate.
+    ///
+    /// # Errors
+    /// As [`Mutex::lock`].
+    pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<LeaderGuard, Error> {
+        let guard = self.mutex.lock_with_value(to_bytes(value)).await?;
+        Ok(self.lead_with(guard))
     }
 
-    /// Builds a transaction condition that holds as long as this is the leader. It keeps a leader
-    /// that was paused from writing after its successor has taken over.
+    /// Becomes the leader if there is none, and otherwise returns `None`. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Mutex::lock`].
+    pub async fn try_campaign(
+        &self,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Option<LeaderGuard>, Error> {
+        let guard = self.mutex.try_lock_with_value(to_bytes(value)).await?;
+        Ok(guard.map(|guard| self.lead_with(guard)))
+    }
+
+    /// Reads the value of the current leader. `None` if there is no candidate.
+    ///
+    /// # Errors
+    /// Those of [`Client::range`].
+    pub async fn leader(&self) -> Result<Option<Bytes>, Error> {
+        let first = lock_queue::read_first(self.mutex.client(), self.mutex.name()).await?;
+        Ok(first.map(|kv| kv.value))
+    }
+
+    /// Observes the current leader and every later one.
+    pub fn observe(&self) -> Observe {
+        Observe::new(self.mutex.client(), self.mutex.name())
+    }
+
+    fn lead_with(&self, guard: MutexGuard) -> LeaderGuard {
+        let client = self.mutex.client().clone();
+        LeaderGuard { client, guard }
+    }
+}
+
+impl LeaderGuard {
+    /// Builds a condition for [`Transaction::when`](crate::Transaction::when) that holds only while
+    /// this guard is the leader.
+    #[must_use = "this is a condition for a transaction; `is_lost` checks the guard"]
     pub fn is_current(&self) -> Compare {
-        lock_queue::compare_entry_exists(&self.entry)
+        self.guard.is_current()
+    }
+
+    /// The fencing token: larger than that of every earlier leader, as in
+    /// [`MutexGuard::revision`].
+    pub fn revision(&self) -> i64 {
+        self.guard.revision()
+    }
+
+    /// Waits until the leadership is lost, or may be. Cancel-safe.
+    pub async fn lost(&self) -> LeaseLoss {
+        self.guard.lost().await
+    }
+
+    /// Whether the leadership is lost, or may be. Sends nothing.
+    pub fn is_lost(&self) -> bool {
+        self.guard.is_lost()
     }
 
     /// Publishes another value.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`] if it is no longer the leader; otherwise those of [`Client::put`].
-    pub async fn proclaim(&self, value: Bytes) -> Result<(), Error> {
-        let put = PutRequest {
-            key: self.entry.key.clone(),
-            value,
-            lease: self.lease,
-            ..Default::default()
-        };
-        if self.execute_if_leader(Request::RequestPut(put)).await? {
-            Ok(())
-        } else {
-            Err(Error::LeaseLost(LeaseLoss::Ended))
+    /// [`Error::LeaseLost`] if this is no longer the leader; otherwise those of [`Client::put`].
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        let put = request_op(Request::RequestPut(PutRequest {
+            lease: self.lease_id(),
+            ..put_request(self.key(), value)
+        }));
+        let revision = self.client.change_if(vec![self.is_current()], vec![put]);
+        match revision.await? {
+            Some(_) => Ok(()),
+            None => Err(Error::LeaseLost(LeaseLoss::Ended)),
         }
     }
 
-    /// Gives up the leadership.
+    /// Gives up the leadership, and waits until the store has confirmed that.
     ///
     /// # Errors
-    /// Those of [`Client::delete_range`].
+    /// As [`MutexGuard::unlock`].
     pub async fn resign(self) -> Result<(), Error> {
-        let delete = DeleteRangeRequest {
-            key: self.entry.key.clone(),
-            ..Default::default()
-        };
-        self.execute_if_leader(Request::RequestDeleteRange(delete))
-            .await
-            .map(drop)
+        self.guard.unlock().await
     }
 
-    /// Returns false, and executes nothing, if this is no longer the leader.
-    async fn execute_if_leader(&self, request: Request) -> Result<bool, Error> {
-        let request = TxnRequest {
-            compare: vec![self.is_current()],
-            success: vec![lock_queue::request_op(request)],
-            failure: vec![],
-        };
-        Ok(self.client.txn(request).await?.succeeded)
-    }
-}
-
-/// The successive leaders of an election, with the values that they publish.
-///
-/// As in etcd, a time without a leader is not reported.
-/// [`Election::leader`](crate::Election::leader) says whether there is one now.
-#[derive(Debug)]
-pub struct Observe {
-    client: Client,
-    prefix: Bytes,
-    /// All candidates in the queue.
-    candidates: BTreeMap<Bytes, KeyValue>,
-    /// `None` until the candidates are known.
-    watch: Option<Watch>,
-    /// Events that have not been applied to `candidates` yet.
-    unapplied_events: VecDeque<Event>,
-    /// Key and revision of the leader returned last.
-    last_returned_leader: Option<(Bytes, i64)>,
-    header: ResponseHeader,
-}
-
-impl Observe {
-    /// The header of the response that reported the leader returned last.
-    pub fn header(&self) -> ResponseHeader {
-        self.header
+    /// The key of the leader. Change it only with [`LeaderGuard::proclaim`].
+    pub fn key(&self) -> &Bytes {
+        self.guard.key()
     }
 
-    /// The next leader, or the next value of the current one. Cancel-safe. Can be called again
-    /// after an error.
-    ///
-    /// # Errors
-    /// Those of [`Client::range`] if the candidates cannot be read, and [`Error::Rejected`].
-    pub async fn next(&mut self) -> Result<KeyValue, Error> {
-        loop {
-            if let Some(leader) = self.take_leader_change() {
-                return Ok(leader);
-            }
-            if self.apply_one_revision() {
-                continue;
-            }
-
-            let Some(watch) = &mut self.watch else {
-                self.list_and_watch().await?;
-                continue;
-            };
-            if watch.is_ahead_of_store().await? {
-                self.watch = None;
-                continue;
-            }
-            match watch.next().await {
-                Some(Ok(WatchItem::Events { events, .. })) => {
-                    self.header = watch.header();
-                    self.unapplied_events.extend(events);
-                }
-                Some(Ok(_)) => {}
-                // Events may have been missed, so the next iteration reads the candidates again.
-                Some(Err(Error::Compacted { .. })) | None => self.watch = None,
-                Some(Err(error)) => {
-                    self.watch = None;
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    /// Reads the candidates, and starts to watch from that revision.
-    async fn list_and_watch(&mut self) -> Result<(), Error> {
-        let key = self.prefix.clone();
-        let range_end = prefix_end(&self.prefix);
-        let request = RangeRequest {
-            key: key.clone(),
-            range_end: range_end.clone(),
-            ..Default::default()
-        };
-        let response = self.client.range(request).await?;
-        self.header = response.header.unwrap_or_default();
-
-        let request = WatchCreateRequest {
-            key,
-            range_end,
-            start_revision: self.header.revision + 1,
-            ..Default::default()
-        };
-        self.watch = Some(self.client.watch(request).await?);
-
-        self.candidates = response
-            .kvs
-            .into_iter()
-            .map(|kv| (kv.key.clone(), kv))
-            .collect();
-        Ok(())
-    }
-
-    /// The leader, if it or its value differs from what was returned last.
-    fn take_leader_change(&mut self) -> Option<KeyValue> {
-        let leader = self
-            .candidates
-            .values()
-            .min_by_key(|kv| kv.create_revision)?;
-        let current_leader = Some((leader.key.clone(), leader.mod_revision));
-        if current_leader == self.last_returned_leader {
-            return None;
-        }
-
-        self.last_returned_leader = current_leader;
-        Some(leader.clone())
-    }
-
-    /// Applies the events of the next revision. Returns false if there are none. Applying several
-    /// revisions at once could skip a leader or one of its values.
-    fn apply_one_revision(&mut self) -> bool {
-        let Some(next_revision) = self.unapplied_events.front().map(event_revision) else {
-            return false;
-        };
-
-        while self
-            .unapplied_events
-            .front()
-            .is_some_and(|event| event_revision(event) == next_revision)
-        {
-            let Some(event) = self.unapplied_events.pop_front() else {
-                break;
-            };
-            let is_delete = event.r#type() == EventType::Delete;
-            let Some(kv) = event.kv else { continue };
-            if is_delete {
-                self.candidates.remove(&kv.key);
-            } else {
-                self.candidates.insert(kv.key.clone(), kv);
-            }
-        }
-
-        true
+    /// The ID of the guard's lease. Keys that are attached to it are deleted when the leader
+    /// resigns.
+    pub fn lease_id(&self) -> i64 {
+        self.guard.lease_id()
     }
 }

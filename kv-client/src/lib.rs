@@ -11,7 +11,7 @@ mod transaction;
 
 mod mutex;
 
-mod leader;
+mod election;
 
 mod follow;
 
@@ -24,10 +24,8 @@ mod documents;
 mod kv;
 
 mod draft;
-mod election;
 mod lease_cleanup;
 mod live_copy;
-mod lock;
 mod mirror;
 
 mod accounts;
@@ -54,6 +52,7 @@ mod key_range;
 mod lock_queue;
 #[cfg(feature = "clap")]
 mod login;
+mod observe;
 mod options;
 mod password_file;
 mod pending_releases;
@@ -82,8 +81,7 @@ pub use cluster::Snapshot;
 pub use config::{Config, Credentials, Tls};
 pub use documents::{Document, DocumentError, Documents};
 pub use draft::Draft;
-// `Observe` yields the successive leaders of an election.
-pub use election::{Leadership, Observe};
+pub use election::{Election, LeaderGuard};
 pub use error::{Error, LeaseLoss};
 // `Follow` yields the keys with a prefix, and then every change to them, as `Followed` items.
 pub use follow::{Follow, Followed};
@@ -91,15 +89,15 @@ pub use follow::{Follow, Followed};
 pub use history::{HistoryRequest, When};
 pub use key_range::prefix_end;
 pub use keys::{Entry, Keys};
-pub use leader::{Election, LeaderGuard};
 pub use lease::Lease;
 pub use live_copy::{CopyProblem, LiveCopy};
-pub use lock::Lock;
 #[cfg(feature = "clap")]
 pub use login::{LoginArgs, LoginError};
 // A `Mirror` keeps all documents of a type up to date in memory. `Mirrored` is its contents.
 pub use mirror::{Mirror, Mirrored};
 pub use mutex::{Mutex, MutexGuard};
+// `Observe` yields the successive leaders of an election.
+pub use observe::Observe;
 // How long an endpoint that has failed is tried only after the others.
 pub use pool::PENALTY;
 pub use rewrite::{Export, Rewrite};
@@ -111,8 +109,8 @@ pub use watch::{Watch, WatchItem};
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;
 
-/// Items for the command line, the balancer and the simulation. Not a stable API. Connections are
-/// exported because the load generator sends requests without retries.
+/// Items for the command line, the balancer, chaos runs and the simulation. Not a stable API.
+/// Connections are exported because the load generator sends requests without retries.
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "clap")]
@@ -132,6 +130,7 @@ pub mod internals {
         history::serializable_history,
         key_range::ZERO_KEY,
         lease_cleanup::{prune_leases, write_with_ttl},
+        mutex::lock_with_lease,
         options::Options,
         password_file::{PasswordFile, read_password},
         quotas::{list_quotas, remove_quota, set_quota},

@@ -10,7 +10,7 @@ use crate::keys::to_bytes;
 use crate::lock_queue::{self, QueueEntry};
 use crate::session::{Session, revoke_until_answered};
 use crate::task::AbortOnDrop;
-use crate::{Client, Code, Error, LeaseLoss};
+use crate::{Client, Code, Error, Lease, LeaseLoss};
 
 /// The TTL of a lock in seconds, as with `etcdctl lock`.
 const DEFAULT_TTL_S: i64 = 10;
@@ -107,7 +107,10 @@ impl Mutex {
     }
 
     pub(crate) async fn lock_with_value(&self, value: Bytes) -> Result<MutexGuard, Error> {
-        let session = self.start_session().await?;
+        self.lock_in(self.start_session().await?, value).await
+    }
+
+    async fn lock_in(&self, session: Session, value: Bytes) -> Result<MutexGuard, Error> {
         let entry = lock_queue::acquire(&self.client, session.lease(), &self.name, value).await?;
         MutexGuard::new(session, entry)
     }
@@ -144,6 +147,16 @@ impl Mutex {
     pub(crate) fn name(&self) -> &[u8] {
         &self.name
     }
+}
+
+/// Like [`Mutex::lock`], but takes over an unused lease. A chaos run must know the lease of every
+/// attempt, also of one that fails.
+///
+/// # Errors
+/// As [`Mutex::lock`].
+pub async fn lock_with_lease(mutex: &Mutex, lease: Lease) -> Result<MutexGuard, Error> {
+    let session = Session::new(mutex.client.clone(), lease, mutex.name.clone(), mutex.ttl_s);
+    mutex.lock_in(session, Bytes::new()).await
 }
 
 impl MutexGuard {

@@ -55,14 +55,18 @@ impl Session {
             }
         };
 
-        Ok(Session {
+        Ok(Session::new(client, lease, lock_name, ttl_s))
+    }
+
+    pub(crate) fn new(client: Client, lease: Lease, lock_name: Bytes, ttl_s: i64) -> Session {
+        Session {
             client,
             lease,
             lock_name,
             ttl_s,
             runtime: Handle::current(),
             has_ended: false,
-        })
+        }
     }
 
     pub(crate) fn client(&self) -> &Client {

@@ -65,8 +65,8 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     let node_count = 3;
     let mut system = System::start(node_count).await;
     let client = system.client().clone();
-    let lease = client.lease(TTL_S).await.unwrap();
-    let lock = client.lock(&lease, b"only-one").await.unwrap();
+    let mutex = client.mutex("only-one").with_ttl(TTL_S);
+    let lock = mutex.lock().await.unwrap();
 
     let from_now = 0;
     let watch = watch_from(&client, from_now).await;
@@ -104,7 +104,7 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
         "no acknowledged write is lost"
     );
 
-    assert!(!lease.is_lost());
+    assert!(!lock.is_lost());
     let request = RangeRequest {
         key: lock.key().clone(),
         ..Default::default()
@@ -117,5 +117,4 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     );
 
     lock.unlock().await.unwrap();
-    lease.revoke().await.unwrap();
 }

@@ -153,7 +153,7 @@ impl Session {
     }
 
     async fn observe_election(&self, name: &[u8]) -> CommandResult {
-        let mut observer = self.client.observe(name);
+        let mut observer = self.client.election(name).observe();
         loop {
             let leader = tokio::select! {
                 leader = observer.next() => leader?,

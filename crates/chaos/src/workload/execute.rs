@@ -100,12 +100,6 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
                 Reply::SetRead(elements.collect()),
             ))
         }
-        Request::LockRelease { key, .. } => {
-            let response = client
-                .delete_range(wire::delete(&Keys::Key(key.clone())))
-                .await?;
-            Ok(answer_from_header(response.header, Reply::LockReleased))
-        }
         Request::LeaseGrant { lease, ttl_s } => {
             let response = client.lease_grant(ttl_s.cast_signed(), *lease).await?;
             Ok(answer_from_header(
@@ -128,12 +122,10 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
             let ttl_s = if response.ttl == 0 { 1 } else { response.ttl };
             Ok(answer_from_header(response.header, lease_reply(ttl_s)))
         }
-        Request::LeaseRevoke { lease } => {
-            let response = client.lease_revoke(*lease).await?;
-            Ok(answer_from_header(response.header, Reply::LeaseRevoked))
-        }
         Request::Watch { .. }
         | Request::LockAcquire { .. }
+        | Request::LockRelease { .. }
+        | Request::LeaseRevoke { .. }
         | Request::Hash { .. }
         | Request::Compact { .. } => unreachable!("the clients record these operations themselves"),
     }

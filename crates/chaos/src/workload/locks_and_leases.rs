@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
-use kv_client::{Client, Error};
-use kv_proto::etcdserverpb::RangeRequest;
+use anyhow::{Context as _, anyhow, ensure};
+use kv_client::internals::lock_with_lease;
+use kv_client::{Client, Error, MutexGuard};
+use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kv_proto::mvccpb::KeyValue;
 use quorate_checkers::wire;
 use quorate_checkers::{
     history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Txn},
@@ -42,91 +45,103 @@ pub(super) async fn run_lock_client(
         };
         if let Outcome::Ok(_) = session.send_request(grant).await? {
             write_under_lock(&mut session, lease).await?;
-            session.send_request(Request::LeaseRevoke { lease }).await?;
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
     Ok(())
 }
 
+/// The lock takes over the lease, and revokes it both to unlock and to leave the queue.
 async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Result<()> {
     let name = format!("{}lock/one", session.recorder.prefix());
     let (client, endpoint) = session.client()?;
-    let request = Request::LockAcquire {
+    let (recorder, client_id) = (session.recorder.clone(), session.client_id);
+    // After any error, the request may have been executed, or may still be.
+    let record = |start_ns, request, result: anyhow::Result<Answer>| {
+        let outcome = result.map_or_else(|error| Outcome::Unknown(error.to_string()), Outcome::Ok);
+        recorder.record(client_id, &endpoint, start_ns, request, outcome);
+    };
+    let revoke = Request::LeaseRevoke { lease };
+    let attempt = Request::LockAcquire {
         name: name.clone(),
         lease: Some(lease),
     };
 
-    let start_ns = session.recorder.now_ns();
-    let acquired = tokio::time::timeout(LOCK_TIMEOUT, acquire(&client, lease, &name)).await;
-    let outcome = match acquired {
-        Ok(Ok(Some(response))) => Outcome::Ok(response),
-        Ok(Ok(None)) => {
-            Outcome::Unknown("the lease ended before the lock could be confirmed".to_owned())
+    let start_ns = recorder.now_ns();
+    match acquire(&client, lease, &name).await {
+        Ok((guard, answer)) => {
+            record(start_ns, attempt, Ok(answer));
+            session.send_request(fenced_write(session, &guard)).await?;
+
+            let start_ns = recorder.now_ns();
+            record(start_ns, revoke, release(&client, guard).await);
         }
-        // The client may have joined the queue for the lock despite the error.
-        Ok(Err(error)) => Outcome::Unknown(error.to_string()),
-        Err(_) => Outcome::Unknown(format!("not acquired within {} s", LOCK_TIMEOUT.as_secs())),
-    };
-    session.recorder.record(
-        session.client_id,
-        &endpoint,
-        start_ns,
-        request,
-        outcome.clone(),
+        Err(error) => {
+            record(start_ns, attempt, Err(error));
+            // If this fails, the revocation continues in the background.
+            let _ = client.finish_releases(&name).await;
+            record(start_ns, revoke, Err(anyhow!("left to the failed attempt")));
+        }
+    }
+    Ok(())
+}
+
+/// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly
+/// held.
+async fn acquire(client: &Client, lease: i64, name: &str) -> anyhow::Result<(MutexGuard, Answer)> {
+    let mutex = client.mutex(name).with_ttl(LOCK_TTL_S.cast_signed());
+    let lock = lock_with_lease(&mutex, client.keep_alive(lease).await?);
+    let guard = tokio::time::timeout(LOCK_TIMEOUT, lock)
+        .await
+        .with_context(|| format!("not acquired within {} s", LOCK_TIMEOUT.as_secs()))??;
+
+    let response = read_key(client, guard.key()).await?;
+    let is_held = |kv: &KeyValue| kv.create_revision == guard.revision();
+    ensure!(
+        response.kvs.first().is_some_and(is_held),
+        "the lease ended before the lock could be confirmed"
     );
 
-    let Outcome::Ok(Answer {
-        reply: Reply::Lock { key, fencing },
-        ..
-    }) = outcome
-    else {
-        return Ok(());
+    let reply = Reply::Lock {
+        key: wire::text(guard.key()),
+        fencing: guard.revision().cast_unsigned(),
     };
+    Ok((guard, answer_from_header(response.header, reply)))
+}
 
-    // The fencing token is the revision that created the lock's key. The write succeeds only while
-    // that key exists.
-    let write = Request::Txn(Txn {
+/// Releases the lock, and reads the owner's key to get a revision at which its lease had ended.
+async fn release(client: &Client, guard: MutexGuard) -> anyhow::Result<Answer> {
+    let key = guard.key().clone();
+    guard.unlock().await?;
+
+    let response = read_key(client, &key).await?;
+    Ok(answer_from_header(response.header, Reply::LeaseRevoked))
+}
+
+async fn read_key(client: &Client, key: &[u8]) -> Result<RangeResponse, Error> {
+    let request = RangeRequest {
+        key: key.to_vec().into(),
+        ..RangeRequest::default()
+    };
+    client.range(request).await
+}
+
+/// The fencing token is the revision that created the lock's key. The write succeeds only while
+/// that key exists.
+fn fenced_write(session: &ClientSession, guard: &MutexGuard) -> Request {
+    let key = wire::text(guard.key());
+    Request::Txn(Txn {
         compares: vec![Compare {
             key: key.clone(),
-            is: RecordedCondition::CreateRevision(fencing),
+            is: RecordedCondition::CreateRevision(guard.revision().cast_unsigned()),
         }],
         then: vec![Op::Put {
             key: format!("{}lock-guarded", session.recorder.prefix()),
             value: format!("v{}", session.recorder.next_unique_id()),
             lease: None,
         }],
-        otherwise: vec![Op::Read(Keys::Key(key.clone()))],
-    });
-    session.send_request(write).await?;
-
-    session
-        .send_request(Request::LockRelease { name, key })
-        .await?;
-    Ok(())
-}
-
-/// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly
-/// held. `None` if the key is already gone, because its lease has ended.
-async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
-    let renewed_lease = client.keep_alive(lease).await?;
-    let lock = client.lock(&renewed_lease, name.as_bytes()).await?;
-
-    let lookup = RangeRequest {
-        key: lock.key().clone(),
-        ..RangeRequest::default()
-    };
-    let response = client.range(lookup).await?;
-    let is_held = response
-        .kvs
-        .first()
-        .is_some_and(|kv| kv.create_revision == lock.revision());
-
-    let reply = Reply::Lock {
-        key: wire::text(lock.key()),
-        fencing: lock.revision().cast_unsigned(),
-    };
-    Ok(is_held.then(|| answer_from_header(response.header, reply)))
+        otherwise: vec![Op::Read(Keys::Key(key))],
+    })
 }
 
 /// Repeatedly puts a key with a lease, sometimes renews the lease, and lets it expire.

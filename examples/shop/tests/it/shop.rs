@@ -472,7 +472,8 @@ impl Shop {
         let wait = Wait::new("a leader of payments", TIMEOUT);
         let mut leaders = self
             .store_client_as("payments")
-            .observe(b"shop/payments-leader");
+            .election("shop/payments-leader")
+            .observe();
         loop {
             // On a busy machine, logging in can take longer than the timeout of a request.
             match leaders.next().await {

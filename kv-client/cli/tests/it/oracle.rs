@@ -1,5 +1,6 @@
 //! Tests the library against a real etcd, if it is installed (`scripts/oracle`).
 
+use kv_client::internals::lock_with_lease;
 use kv_client::{Client, Config, Credentials, Error, LeaseLoss, WatchItem, prefix_end};
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::{
@@ -95,49 +96,59 @@ async fn locks_and_elections_pass_between_lease_holders() {
 
     let client = anonymous_client(&etcd);
     let short_ttl_s = 3;
-    let mut short_lease = client.lease(short_ttl_s).await.unwrap();
-    let long_ttl_s = 60;
-    let long_lease = client.lease(long_ttl_s).await.unwrap();
+    let mut timer = client.lease(short_ttl_s).await.unwrap();
+    let mutex = client.mutex("l");
+    let lock = mutex.lock().await.unwrap();
+    assert_eq!(lock.key(), &format!("l/{:x}", lock.lease_id()));
     assert_eq!(client.lease_leases().await.unwrap().leases.len(), 2);
 
-    // A lock passes to the second lease only after the first has unlocked it.
-    let lock = client.lock(&short_lease, b"l").await.unwrap();
-    assert_eq!(lock.key(), &format!("l/{:x}", short_lease.id()));
-    let mut second_lock_attempt = Box::pin(client.lock(&long_lease, b"l"));
+    // A lock passes to the second holder only after the first has unlocked it.
+    let mut second_lock_attempt = Box::pin(mutex.lock());
     tokio::select! {
         biased;
         _ = &mut second_lock_attempt => panic!("held twice"),
         // A renewal returns the TTL. Until it happens, the second lock must keep waiting.
-        renewed = short_lease.renewed() => assert_eq!(renewed.unwrap(), 3),
+        renewed = timer.renewed() => assert_eq!(renewed.unwrap(), 3),
     }
 
     let first_lock_revision = lock.revision();
     lock.unlock().await.unwrap();
     let lock = second_lock_attempt.await.unwrap();
     assert!(lock.revision() > first_lock_revision);
+    lock.unlock().await.unwrap();
 
     // An observer sees the leader's value change, and then the next candidate take over.
-    let leadership = client
-        .campaign(&short_lease, b"e", "one".into())
-        .await
-        .unwrap();
-    let mut observer = client.observe(b"e");
+    let election = client.election("e");
+    let leader = election.campaign("one").await.unwrap();
+    let mut observer = election.observe();
     assert_eq!(observer.next().await.unwrap().value, "one");
-    leadership.proclaim("uno".into()).await.unwrap();
+    leader.proclaim("uno").await.unwrap();
     assert_eq!(observer.next().await.unwrap().value, "uno");
 
-    let candidate = client.campaign(&long_lease, b"e", "two".into());
-    let (candidate, resigned) = tokio::join!(candidate, leadership.resign());
+    let (candidate, resigned) = tokio::join!(election.campaign("two"), leader.resign());
     resigned.unwrap();
     assert_eq!(observer.next().await.unwrap().value, "two");
     candidate.unwrap().resign().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_revoked_lease_is_lost_with_its_keys() {
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
+
+    let client = anonymous_client(&etcd);
+    let (short_ttl_s, long_ttl_s) = (3, 60);
+    let short_lease = client.lease(short_ttl_s).await.unwrap();
+    let long_lease = client.lease(long_ttl_s).await.unwrap();
 
     // After a lease is revoked by its ID, its holder notices the loss and can no longer use it.
     // etcd reports a TTL of -1 for a lease that does not exist.
     let id = short_lease.id();
     client.lease_revoke(id).await.unwrap();
     assert_eq!(short_lease.lost().await, LeaseLoss::Ended);
-    let error = client.lock(&short_lease, b"l").await.unwrap_err();
+    let mutex = client.mutex("l");
+    let error = lock_with_lease(&mutex, short_lease).await.unwrap_err();
     assert!(
         matches!(error, Error::LeaseLost(LeaseLoss::Ended)),
         "{error:?}"
@@ -149,8 +160,13 @@ async fn locks_and_elections_pass_between_lease_holders() {
         -1
     );
 
+    let leased_put = PutRequest {
+        lease: long_lease.id(),
+        ..put_request("k", "v")
+    };
+    client.put(leased_put).await.unwrap();
     long_lease.revoke().await.unwrap();
-    assert_eq!(client.range(get_request("l")).await.unwrap().count, 0);
+    assert_eq!(client.range(get_request("k")).await.unwrap().count, 0);
 }
 
 #[tokio::test]
