@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use bytes::Bytes;
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::request_op::Request;
@@ -13,25 +14,31 @@ use kv_proto::mvccpb::KeyValue;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::key_range::prefix_start;
+use crate::keys::put_request;
 use crate::lock_queue::request_op;
+use crate::unknown_fields::serialize_keeping;
 use crate::{Client, Error, Follow, prefix_end};
+
+/// The ID that stands for no lease in the protocol.
+const NO_LEASE: i64 = 0;
 
 /// The documents of one type, stored under a common prefix.
 ///
-/// [`Documents::create`], [`Documents::modify`] and [`Documents::delete`] change one document. To
+/// [`Documents::create`], [`Documents::update`] and [`Documents::delete`] change one document. To
 /// change several documents atomically, give a [`Client::transaction`] conditions such as
-/// [`Documents::unchanged`] and changes such as [`Documents::put`]. [`Documents::live_copy`] keeps
-/// all documents in memory.
+/// [`Documents::unchanged`] and changes such as [`Documents::put_back`].
+/// [`Documents::live_copy`] keeps all documents in memory.
 pub struct Documents<T> {
     client: Client,
     prefix: String,
-    /// The lease attached to written documents; 0 for none.
-    lease: i64,
+    /// The lease attached to written documents. With `None`, an updated document keeps its own.
+    lease: Option<i64>,
     document_type: PhantomData<fn() -> T>,
 }
 
-/// A document as it was at one revision.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A document as it was at one revision. Change its `value`, and pass it to
+/// [`Documents::update`].
+#[derive(Clone, PartialEq, Eq)]
 pub struct Document<T> {
     /// The document's name: the key without the prefix.
     pub name: String,
@@ -39,6 +46,9 @@ pub struct Document<T> {
     pub value: T,
     /// The revision of its last change.
     pub revision: i64,
+    /// What is stored at that revision, including the fields that `T` does not have.
+    json: Bytes,
+    lease: i64,
 }
 
 /// Why a document could not be read or changed.
@@ -104,7 +114,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         Documents {
             client: client.clone(),
             prefix: prefix.into(),
-            lease: 0,
+            lease: None,
             document_type: PhantomData,
         }
     }
@@ -114,9 +124,16 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     #[must_use]
     pub fn with_lease(&self, id: i64) -> Documents<T> {
         Documents {
-            lease: id,
+            lease: Some(id),
             ..self.clone()
         }
+    }
+
+    /// Returns a handle to these documents whose updates detach a document from its lease, so that
+    /// it stays when the lease ends.
+    #[must_use]
+    pub fn without_lease(&self) -> Documents<T> {
+        self.with_lease(NO_LEASE)
     }
 
     /// Returns a handle whose prefix is this one's followed by `name/`, like a subdirectory.
@@ -133,16 +150,12 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// # Errors
     /// [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn get(&self, name: &str) -> Result<Option<Document<T>>, DocumentError> {
-        let stored = self.read_stored(name).await?;
-        stored.map(|kv| self.parse(&kv)).transpose()
-    }
-
-    pub(crate) async fn read_stored(&self, name: &str) -> Result<Option<KeyValue>, Error> {
         let request = RangeRequest {
             key: self.key_of(name).into(),
             ..Default::default()
         };
-        Ok(self.client.range(request).await?.kvs.into_iter().next())
+        let response = self.client.range(request).await?;
+        response.kvs.first().map(|kv| self.parse(kv)).transpose()
     }
 
     /// Reads up to `limit` documents in the order of their names, starting after the name `after`
@@ -208,35 +221,67 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// # Errors
     /// [`DocumentError::Exists`], [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn create(&self, name: &str, value: T) -> Result<Document<T>, DocumentError> {
-        let put = self.put(name, &value)?;
-        let conditions = vec![self.absent(name)];
-        match self.client.change_if(conditions, vec![put]).await? {
-            Some(revision) => Ok(Document {
-                name: name.to_owned(),
-                value,
-                revision,
-            }),
-            None => Err(DocumentError::Exists(name.to_owned())),
-        }
+        let put = self.new_put_request(name, &value)?;
+        let document = self.write_if(self.absent(name), name, value, put).await?;
+        document.ok_or_else(|| DocumentError::Exists(name.to_owned()))
     }
 
-    /// Stores a modified document, if it has not been changed by anyone else since it was read.
+    /// Stores a changed document, if nobody else has changed it since it was read.
     ///
-    /// This replaces the whole document: fields that `T` does not have are lost, and so is its
-    /// lease, unless this handle has it. [`Documents::modify`] and [`Documents::edit`] keep both.
+    /// The document keeps its lease, unless this handle comes from [`Documents::with_lease`] or
+    /// [`Documents::without_lease`]. It also keeps the fields that `T` does not have, such as those
+    /// that a newer version of the program has added, at any depth. An item of an array keeps them,
+    /// wherever it moves, if it is unchanged or if its first field is unchanged and unique in the
+    /// array. So declare the ID of an item first.
     ///
     /// # Errors
     /// [`DocumentError::Changed`], [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn update(&self, document: Document<T>) -> Result<Document<T>, DocumentError> {
-        let put = self.put(&document.name, &document.value)?;
-        let conditions = vec![self.unchanged(&document)];
-        match self.client.change_if(conditions, vec![put]).await? {
-            Some(revision) => Ok(Document {
-                revision,
-                ..document
-            }),
-            None => Err(DocumentError::Changed(document.name)),
+        let (unchanged, put) = (self.unchanged(&document), self.put_back_request(&document)?);
+        let Document { name, value, .. } = document;
+        let updated = self.write_if(unchanged, &name, value, put).await?;
+        updated.ok_or(DocumentError::Changed(name))
+    }
+
+    /// Reads a document, applies `change` and [updates](Documents::update) it. Starts again if
+    /// someone else was faster. `None` if the document does not exist.
+    ///
+    /// # Errors
+    /// [`DocumentError::Store`], [`DocumentError::Json`].
+    pub async fn modify(
+        &self,
+        name: &str,
+        mut change: impl FnMut(&mut T),
+    ) -> Result<Option<Document<T>>, DocumentError> {
+        while let Some(mut document) = self.get(name).await? {
+            change(&mut document.value);
+            match self.update(document).await {
+                // Another writer has succeeded, so the writers together always make progress.
+                Err(DocumentError::Changed(_)) => {}
+                result => return result.map(Some),
+            }
         }
+        Ok(None)
+    }
+
+    /// Sends `put`, and returns the document that it has stored. `None` if the condition fails.
+    async fn write_if(
+        &self,
+        condition: Compare,
+        name: &str,
+        value: T,
+        put: PutRequest,
+    ) -> Result<Option<Document<T>>, Error> {
+        let (json, lease) = (put.value.clone(), put.lease);
+        let changes = vec![request_op(Request::RequestPut(put))];
+        let revision = self.client.change_if(vec![condition], changes).await?;
+        Ok(revision.map(|revision| Document {
+            name: name.to_owned(),
+            value,
+            revision,
+            json,
+            lease,
+        }))
     }
 
     /// Deletes a document, if it has not been changed since it was read.
@@ -280,30 +325,49 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// Builds an operation for [`Client::change_if`] that stores a document. Sends nothing.
+    /// Builds a change for a transaction that stores a new document, or replaces one entirely,
+    /// including its lease. To change a document, use [`Documents::put_back`]. Sends nothing.
     ///
     /// # Errors
     /// [`DocumentError::Json`].
     pub fn put(&self, name: &str, value: &T) -> Result<RequestOp, DocumentError> {
-        let value = serde_json::to_vec(value).map_err(|source| DocumentError::Json {
-            name: name.to_owned(),
-            source,
-        })?;
-        let put = PutRequest {
-            key: self.key_of(name).into(),
-            value: value.into(),
-            lease: self.lease,
-            ..Default::default()
-        };
+        let put = self.new_put_request(name, value)?;
         Ok(request_op(Request::RequestPut(put)))
     }
 
-    /// Builds an operation for [`Client::change_if`] that deletes a document. Sends nothing.
+    /// Builds a change that stores a document as [`Documents::update`] does, for a transaction that
+    /// also has the condition [`Documents::unchanged`]. Sends nothing.
+    ///
+    /// # Errors
+    /// [`DocumentError::Json`].
+    pub fn put_back(&self, document: &Document<T>) -> Result<RequestOp, DocumentError> {
+        let put = self.put_back_request(document)?;
+        Ok(request_op(Request::RequestPut(put)))
+    }
+
+    /// Builds a change for a transaction that deletes a document. Sends nothing.
     pub fn remove(&self, name: &str) -> RequestOp {
         request_op(Request::RequestDeleteRange(DeleteRangeRequest {
             key: self.key_of(name).into(),
             ..Default::default()
         }))
+    }
+
+    fn new_put_request(&self, name: &str, value: &T) -> Result<PutRequest, DocumentError> {
+        let json = serde_json::to_vec(value).map_err(json_error(name))?;
+        Ok(PutRequest {
+            lease: self.lease.unwrap_or(NO_LEASE),
+            ..put_request(self.key_of(name), json)
+        })
+    }
+
+    fn put_back_request(&self, document: &Document<T>) -> Result<PutRequest, DocumentError> {
+        let json = serialize_keeping(&document.json, &document.value);
+        let json = json.map_err(json_error(&document.name))?;
+        Ok(PutRequest {
+            lease: self.lease.unwrap_or(document.lease),
+            ..put_request(self.key_of(&document.name), json)
+        })
     }
 
     fn key_of(&self, name: &str) -> String {
@@ -313,15 +377,6 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     pub(crate) fn name_of(&self, kv: &KeyValue) -> String {
         let name = kv.key.get(self.prefix.len()..).unwrap_or_default();
         String::from_utf8_lossy(name).into_owned()
-    }
-
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
-    }
-
-    /// The lease from [`Documents::with_lease`].
-    pub(crate) fn lease(&self) -> Option<i64> {
-        (self.lease != 0).then_some(self.lease)
     }
 
     pub(crate) fn follow_for_copy(&self) -> Follow {
@@ -335,14 +390,38 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
 
     pub(crate) fn parse(&self, kv: &KeyValue) -> Result<Document<T>, DocumentError> {
         let name = self.name_of(kv);
-        match serde_json::from_slice(&kv.value) {
-            Ok(value) => Ok(Document {
-                name,
-                value,
-                revision: kv.mod_revision,
-            }),
-            Err(source) => Err(DocumentError::Json { name, source }),
-        }
+        Document::parse(&name, kv).map_err(json_error(&name))
+    }
+}
+
+fn json_error(name: &str) -> impl FnOnce(serde_json::Error) -> DocumentError {
+    move |source| DocumentError::Json {
+        name: name.to_owned(),
+        source,
+    }
+}
+
+impl<T: DeserializeOwned> Document<T> {
+    pub(crate) fn parse(name: &str, kv: &KeyValue) -> serde_json::Result<Document<T>> {
+        Ok(Document {
+            name: name.to_owned(),
+            value: serde_json::from_slice(&kv.value)?,
+            revision: kv.mod_revision,
+            // A reference would keep the buffer of the whole response in memory.
+            json: Bytes::copy_from_slice(&kv.value),
+            lease: kv.lease,
+        })
+    }
+}
+
+/// Leaves out the JSON, which may contain secrets that the `Debug` of `T` hides.
+impl<T: fmt::Debug> fmt::Debug for Document<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Document")
+            .field("name", &self.name)
+            .field("value", &self.value)
+            .field("revision", &self.revision)
+            .finish_non_exhaustive()
     }
 }
 

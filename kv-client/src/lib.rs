@@ -23,7 +23,6 @@ mod documents;
 
 mod kv;
 
-mod draft;
 mod lease_cleanup;
 mod live_copy;
 mod mirror;
@@ -80,7 +79,6 @@ pub use client::Client;
 pub use cluster::Snapshot;
 pub use config::{Config, Credentials, Tls};
 pub use documents::{Document, DocumentError, Documents};
-pub use draft::Draft;
 pub use election::{Election, LeaderGuard};
 pub use error::{Error, LeaseLoss};
 // `Follow` yields the keys with a prefix, and then every change to them, as `Followed` items.

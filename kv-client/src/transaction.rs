@@ -77,7 +77,7 @@ impl Transaction {
     }
 
     /// Adds a change, such as [`Documents::put`](crate::Documents::put) or
-    /// [`Draft::put`](crate::Draft::put).
+    /// [`Documents::put_back`](crate::Documents::put_back).
     pub fn change(mut self, change: RequestOp) -> Transaction {
         self.changes.push(change);
         self

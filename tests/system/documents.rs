@@ -41,9 +41,10 @@ async fn stale_document_updates_are_rejected() {
     assert!(matches!(duplicate, Err(DocumentError::Exists(name)) if name == "hat"));
 
     // Two people read the same document and both write it: the second gets an error.
-    let sell_one = |hat: &Document<Product>| Document {
-        value: product("Hat", hat.value.quantity - 1),
-        ..hat.clone()
+    let sell_one = |hat: &Document<Product>| {
+        let mut hat = hat.clone();
+        hat.value.quantity -= 1;
+        hat
     };
     let once_sold = products.update(sell_one(&hat)).await.unwrap();
     for stale_result in [

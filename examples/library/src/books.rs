@@ -204,18 +204,22 @@ impl Books {
 
     /// Corrects a book, unless it would have fewer copies than are taken. It is safe to repeat.
     async fn correct(&self, book_id: &str, correction: &Correction) -> Result<BookView, Problem> {
-        while let Some(mut book) = self.books.edit(book_id).await? {
-            book.correct(correction)?;
+        while let Some(mut book) = self.books.get(book_id).await? {
+            book.value.correct(correction)?;
             let holders = self.list_holders(book_id).await?;
             let taken = holders.len();
-            if taken > book.copies as usize {
+            if taken > book.value.copies as usize {
                 let message = format!("{taken} copies are lent or reserved: keep at least {taken}");
                 return Err(Problem::conflict("copies", message));
             }
 
-            let transaction = self.if_as_read(book.document(), &holders);
-            match transaction.change(book.put()?).commit().await {
-                Ok(_) => return Ok(BookView::new(book.document().clone(), taken)),
+            let transaction = self.if_as_read(&book, &holders);
+            match transaction
+                .change(self.books.put_back(&book)?)
+                .commit()
+                .await
+            {
+                Ok(_) => return Ok(BookView::new(book, taken)),
                 Err(Error::ConditionFailed { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -307,8 +311,8 @@ impl Books {
         }
     }
 
-    /// Lends the reserved copy. Unlike `modify`, `update` detaches the document from the
-    /// reservation's lease, so the copy stays taken until it is returned.
+    /// Lends the reserved copy. Its document is detached from the reservation's lease, so the copy
+    /// stays taken until it is returned.
     async fn lend(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
         while let Some(mut copy) = self.find_copy_for_loan(book_id, loan_id).await? {
             if copy.value.is_lent {
@@ -316,7 +320,7 @@ impl Books {
             }
 
             copy.value.is_lent = true;
-            match self.holders_of(book_id).update(copy).await {
+            match self.holders_of(book_id).without_lease().update(copy).await {
                 // Another request was faster, or the reservation has ended.
                 Err(DocumentError::Changed(_)) => {}
                 updated => return Ok(updated.map(drop)?),

@@ -106,13 +106,13 @@ impl Loans {
         user: &str,
         change: impl Fn(&mut Vec<Loan>) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
-        while let Some(mut loans) = self.loans.edit(user).await? {
-            let before = loans.to_vec();
-            let outcome = change(&mut loans)?;
-            if *loans == before {
+        while let Some(mut loans) = self.loans.get(user).await? {
+            let before = loans.value.clone();
+            let outcome = change(&mut loans.value)?;
+            if loans.value == before {
                 return Ok(outcome);
             }
-            match loans.save().await {
+            match self.loans.update(loans).await {
                 Err(DocumentError::Changed(_)) => {}
                 saved => return Ok(saved.map(|_| outcome)?),
             }

@@ -262,8 +262,10 @@ impl NewOrder {
     /// Builds the order at the prices that were read. Fails if the customer expects another total.
     fn to_order(&self, sales: &[PendingSale]) -> Result<Order, Problem> {
         let products = sales.iter().map(|sale| &sale.product);
-        let quantities = self.products.iter().map(|item| item.quantity);
-        let order = Order::new(products.zip(quantities), chrono::Utc::now())?;
+        let lines = products
+            .zip(&self.products)
+            .map(|(product, item)| (product.name.as_str(), &product.value, item.quantity));
+        let order = Order::new(lines, chrono::Utc::now())?;
 
         if self
             .total_price
@@ -468,11 +470,13 @@ impl Orders {
                 .change(self.tasks.remove(&task.name))
                 .change(self.statuses.put(&task.name, &Status::Cancelled)?);
             for line in &order.value.products {
-                let stock = self.stock.edit(&line.product_id).await?;
+                let stock = self.stock.get(&line.product_id).await?;
                 // Returning the pieces must not bring a removed product's stock back.
-                if let Some(mut stock) = stock.filter(|stock| !stock.is_removed) {
-                    *stock = stock.restock(line.quantity);
-                    transaction = transaction.when(stock.unchanged()).change(stock.put()?);
+                if let Some(mut stock) = stock.filter(|stock| !stock.value.is_removed) {
+                    stock.value = stock.value.restock(line.quantity);
+                    transaction = transaction
+                        .when(self.stock.unchanged(&stock))
+                        .change(self.stock.put_back(&stock)?);
                 }
             }
 

@@ -88,21 +88,15 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
             None => {}
         }
 
-        let revision = kv.mod_revision;
-        let problem = match parse(kv) {
-            Ok(value) => {
-                let document = Document {
-                    name: name.clone(),
-                    value,
-                    revision,
-                };
+        let problem = match parse(&name, kv) {
+            Ok(document) => {
                 self.documents_mut().insert(name.clone(), document);
                 None
             }
             Err(error) => {
                 let problem = CopyProblem::Invalid {
                     name: name.clone(),
-                    revision,
+                    revision: kv.mod_revision,
                     message: error.to_string(),
                 };
                 tracing::warn!(prefix = documents.prefix(), %problem, "ignored a value");
@@ -140,12 +134,12 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
     }
 }
 
-fn parse<T: DeserializeOwned>(kv: &KeyValue) -> serde_json::Result<T> {
+fn parse<T: DeserializeOwned>(name: &str, kv: &KeyValue) -> serde_json::Result<Document<T>> {
     // Different keys would get the same name.
     if std::str::from_utf8(&kv.key).is_err() {
         return Err(serde::de::Error::custom("the key is not UTF-8"));
     }
-    serde_json::from_slice(&kv.value)
+    Document::parse(name, kv)
 }
 
 impl<T> Default for State<T> {

@@ -1,5 +1,6 @@
 //! Changes that keep unknown fields, and copies of documents in memory.
 
+use std::assert_matches;
 use std::fs;
 use std::process::Command;
 
@@ -35,11 +36,11 @@ async fn modifying_keeps_unknown_fields_and_the_lease() {
             .await
             .unwrap();
         let before = keys.get("limits/a").await.unwrap().unwrap();
-        let stale = limits.edit("a").await.unwrap().unwrap();
+        let stale = limits.get("a").await.unwrap().unwrap();
 
         let changes = (0..5).map(|_| limits.modify("a", |limit| limit.rate += 1));
         assert!(join_all(changes).await.iter().all(Result::is_ok));
-        assert!(matches!(stale.save().await, Err(DocumentError::Changed(_))));
+        assert_matches!(limits.update(stale).await, Err(DocumentError::Changed(_)));
 
         let after = keys.get("limits/a").await.unwrap().unwrap();
         assert_eq!(after.text(), Ok(r#"{"rate":5,"burst":[1]}"#));
@@ -47,6 +48,62 @@ async fn modifying_keeps_unknown_fields_and_the_lease() {
         let lease = client.lease_time_to_live(after.lease.unwrap(), false).await;
         assert!(lease.unwrap().ttl > 0);
         assert_eq!(limits.modify("none", |_| {}).await.unwrap(), None);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn updating_keeps_unknown_fields_and_the_lease() {
+    on_both_stores(async |client| {
+        let (keys, limits) = (client.keys(), limits(&client));
+        keys.put_with_ttl("limits/a", r#"{"rate":0,"burst":[1]}"#, LONG_TTL_S)
+            .await
+            .unwrap();
+        let stored = async || keys.get("limits/a").await.unwrap().unwrap();
+        let lease = stored().await.lease;
+        assert!(lease.is_some());
+
+        // The documents come from a live copy, from an update, and from a list.
+        let copy = limits.live_copy().await.unwrap();
+        let mut limit = copy.documents().unwrap()["a"].clone();
+        for _ in 0..2 {
+            limit.value.rate += 1;
+            limit = limits.update(limit).await.unwrap();
+        }
+        assert_eq!(limits.list(None, 1).await.unwrap(), [limit]);
+
+        let mut limit = limits.list(None, 1).await.unwrap().remove(0);
+        limit.value.rate += 1;
+        let transaction = client.transaction().when(limits.unchanged(&limit));
+        let put_back = limits.put_back(&limit).unwrap();
+        transaction.change(put_back).commit().await.unwrap();
+
+        let after = stored().await;
+        assert_eq!(after.text(), Ok(r#"{"rate":3,"burst":[1]}"#));
+        assert_eq!(after.lease, lease);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_update_changes_the_lease_only_on_request() {
+    on_both_stores(async |client| {
+        let limits = limits(&client);
+        let first = client.lease_grant(LONG_TTL_S, 0).await.unwrap().id;
+        let second = client.lease_grant(LONG_TTL_S, 0).await.unwrap().id;
+        let leased = limits.with_lease(first);
+        let mut limit = leased.create("a", Limit { rate: 1 }).await.unwrap();
+
+        for (handle, lease) in [
+            (limits.clone(), Some(first)),
+            (limits.with_lease(second), Some(second)),
+            (limits.without_lease(), None),
+            (limits.clone(), None),
+        ] {
+            limit = handle.update(limit).await.unwrap();
+            let stored = client.keys().get("limits/a").await.unwrap().unwrap();
+            assert_eq!(stored.lease, lease);
+        }
     })
     .await;
 }

@@ -124,7 +124,7 @@ impl Orders {
     ) -> Result<bool, Problem> {
         let (name, user_id) = (&paid.name, &shipment.user_id);
         let (order, address) =
-            tokio::try_join!(self.orders.edit(name), self.addresses.get(user_id))?;
+            tokio::try_join!(self.orders.get(name), self.addresses.get(user_id))?;
         let mut order = order.ok_or_else(|| Problem::not_found("such order"))?;
         let revision = revision_of(address.as_ref());
         if shipment
@@ -135,14 +135,14 @@ impl Orders {
             return Err(Problem::conflict("address_revision", message));
         }
 
-        order.shipped_to = address.as_ref().map(|address| address.value.clone());
+        order.value.shipped_to = address.as_ref().map(|address| address.value.clone());
         let transaction = self
             .store
             .transaction()
             .when(self.statuses.unchanged(paid))
             .when(self.addresses.as_read(user_id, address.as_ref()))
-            .when(order.unchanged())
-            .change(order.put()?)
+            .when(self.orders.unchanged(&order))
+            .change(self.orders.put_back(&order)?)
             .change(self.statuses.put(name, &Status::Shipped)?)
             .change(self.tasks.remove(name));
         match transaction.commit().await {

@@ -13,7 +13,6 @@
 use std::fmt;
 
 use chrono::{DateTime, TimeDelta, Utc};
-use kv_client::Document;
 use serde::{Deserialize, Serialize};
 
 use example_service::{Problem, RequestId};
@@ -196,18 +195,19 @@ impl Order {
         names.join(", ")
     }
 
-    /// Builds an order at the products' current prices. Fails if the total exceeds `money::MAX`.
+    /// Builds an order at the products' current prices, from the ID, product and quantity of each
+    /// line. Fails if the total exceeds `money::MAX`.
     pub(crate) fn new<'a>(
-        products_with_quantities: impl IntoIterator<Item = (&'a Document<Product>, u32)>,
+        lines: impl IntoIterator<Item = (&'a str, &'a Product, u32)>,
         created_at: DateTime<Utc>,
     ) -> Result<Order, Problem> {
-        let products: Vec<OrderLine> = products_with_quantities
+        let products: Vec<OrderLine> = lines
             .into_iter()
-            .map(|(product, quantity)| OrderLine {
-                product_id: product.name.clone(),
-                name: product.value.name.clone(),
+            .map(|(id, product, quantity)| OrderLine {
+                product_id: id.to_owned(),
+                name: product.name.clone(),
                 quantity,
-                price: product.value.price,
+                price: product.price,
             })
             .collect();
 
@@ -265,20 +265,16 @@ mod tests {
 
     #[test]
     fn most_expensive_order_round_trips_through_json() {
-        let yacht = Document {
-            name: "yacht".to_owned(),
-            value: Product {
-                name: "Yacht".to_owned(),
-                category: "Boats".to_owned(),
-                price: money::MAX,
-                ..Product::default()
-            },
-            revision: 1,
+        let yacht = Product {
+            name: "Yacht".to_owned(),
+            category: "Boats".to_owned(),
+            price: money::MAX,
+            ..Product::default()
         };
 
-        let order = Order::new([(&yacht, 1)], Utc::now()).unwrap();
+        let order = Order::new([("yacht", &yacht, 1)], Utc::now()).unwrap();
         let json = serde_json::to_string(&order).unwrap();
         assert_eq!(serde_json::from_str::<Order>(&json).unwrap(), order);
-        assert!(Order::new([(&yacht, 2)], Utc::now()).is_err());
+        assert!(Order::new([("yacht", &yacht, 2)], Utc::now()).is_err());
     }
 }
