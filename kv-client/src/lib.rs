@@ -25,7 +25,6 @@ mod kv;
 
 mod lease_cleanup;
 mod live_copy;
-mod mirror;
 
 mod accounts;
 mod announce;
@@ -61,7 +60,6 @@ mod range_stream;
 mod rewrite;
 mod session;
 mod standby;
-mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod token;
@@ -88,11 +86,9 @@ pub use history::{HistoryRequest, When};
 pub use key_range::prefix_end;
 pub use keys::{Entry, Keys};
 pub use lease::Lease;
-pub use live_copy::{CopyProblem, LiveCopy};
+pub use live_copy::{CopyProblem, DocumentMap, LiveCopy};
 #[cfg(feature = "clap")]
 pub use login::{LoginArgs, LoginError};
-// A `Mirror` keeps all documents of a type up to date in memory. `Mirrored` is its contents.
-pub use mirror::{Mirror, Mirrored};
 pub use mutex::{Mutex, MutexGuard};
 // `Observe` yields the successive leaders of an election.
 pub use observe::Observe;

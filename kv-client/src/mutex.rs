@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_proto::etcdserverpb::Compare;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::keys::to_bytes;
 use crate::lock_queue::{self, QueueEntry};
 use crate::session::{Session, revoke_until_answered};
-use crate::task::AbortOnDrop;
 use crate::{Client, Code, Error, Lease, LeaseLoss};
 
 /// The TTL of a lock in seconds, as with `etcdctl lock`.
@@ -54,7 +54,8 @@ pub struct MutexGuard {
     session: Session,
     entry: QueueEntry,
     is_deleted: watch::Receiver<bool>,
-    deletion_task: AbortOnDrop,
+    /// Aborts the task when it is dropped.
+    deletion_task: JoinSet<()>,
 }
 
 impl Client {
@@ -173,7 +174,7 @@ impl MutexGuard {
             session,
             entry,
             is_deleted,
-            deletion_task: AbortOnDrop::spawn(report_deletion),
+            deletion_task: JoinSet::from_iter([report_deletion]),
         })
     }
 

@@ -216,10 +216,12 @@ impl Loans {
     /// Runs forever, and finishes the loans that interrupted requests have left reserved or
     /// returned.
     async fn finish_pending_loans(self) {
-        // The mirror is a copy of all loans in memory, which a watch keeps up to date.
-        let mut mirror = self.loans.mirror();
+        // A copy of all loans in memory, which a watch keeps up to date. It logs its own problems.
+        let mut copy = self.loans.live_copy_in_background();
         loop {
-            let all_loans = mirror.changed().await;
+            let Ok(all_loans) = copy.changed().await else {
+                continue;
+            };
             for user_loans in all_loans.values() {
                 for loan in &user_loans.value {
                     retry("finish a loan", || self.finish_loan(loan)).await;

@@ -11,7 +11,7 @@ use axum::response::IntoResponse;
 use axum::{Router, middleware, routing::get};
 use http::StatusCode;
 use kv_client::internals::{PasswordFile, set_password_file};
-use kv_client::{Announcement, Client, Config, Credentials, Documents, Instance, Mirror};
+use kv_client::{Announcement, Client, Config, Credentials, Documents, Instance, LiveCopy};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -104,8 +104,8 @@ pub struct Service {
     #[doc(hidden)]
     pub protocol: Option<&'static str>,
     listen: SocketAddr,
-    /// One task for each in-memory copy made by [`Service::mirror`], which ends when the copy has
-    /// been loaded.
+    /// One task for each in-memory copy made by [`Service::live_copy`], which ends when the copy
+    /// has been loaded.
     initial_loads: TaskTracker,
 }
 
@@ -190,15 +190,16 @@ impl Service {
 
     /// Keeps a copy of documents in memory. The service announces itself only after it has read
     /// them: a restarted instance would otherwise get requests that it cannot answer yet.
-    pub fn mirror<T>(&self, documents: &Documents<T>) -> Mirror<T>
+    pub fn live_copy<T>(&self, documents: &Documents<T>) -> LiveCopy<T>
     where
         T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
     {
-        let mirror = documents.mirror();
-        let mut initial_reader = mirror.clone();
+        let copy = documents.live_copy_in_background();
+        let mut initial_reader = copy.clone();
+        // The copy logs its problems, and keeps trying.
         self.initial_loads
-            .spawn(async move { initial_reader.changed().await });
-        mirror
+            .spawn(async move { while initial_reader.changed().await.is_err() {} });
+        copy
     }
 
     /// Like [`Service::serve`], for a service that programs call: unknown paths, wrong methods and
@@ -285,7 +286,7 @@ impl Service {
     }
 }
 
-/// Answers `/readyz`, with 503 until all mirrors have read their documents. Kubernetes stops an old
+/// Answers `/readyz`, with 503 until all copies have read their documents. Kubernetes stops an old
 /// instance as soon as its replacement is ready.
 async fn readiness(State(initial_loads): State<TaskTracker>) -> impl IntoResponse {
     // Tells the balancer that slow requests never delay this response, so a health check that

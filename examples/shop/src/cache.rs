@@ -1,14 +1,14 @@
 //! The goods in memory. Watches keep them up to date, so reading them needs no request to the
 //! store.
 //!
-//! A `Mirror` is the client library's in-memory copy of a collection of documents, and `Mirrored`
-//! holds its contents at one moment, by ID. A `Problem` is an HTTP error response.
+//! A `LiveCopy` is the client library's in-memory copy of a collection of documents, and a
+//! `DocumentMap` holds its contents at one moment, by ID. A `Problem` is an HTTP error response.
 
 use std::time::Duration;
 
 use example_service::{Problem, Service};
 use http::StatusCode;
-use kv_client::{Client, Document, Mirror, Mirrored};
+use kv_client::{Client, Document, DocumentMap, LiveCopy};
 use serde::Deserialize;
 
 use crate::documents::{products, stock};
@@ -35,8 +35,8 @@ impl GoodsVersion {
     }
 }
 
-fn latest_revision<T>(mirror: &Mirror<T>, is_counted: impl Fn(&T) -> bool) -> i64 {
-    let documents = mirror.documents().unwrap_or_default();
+fn latest_revision<T>(copy: &LiveCopy<T>, is_counted: impl Fn(&T) -> bool) -> i64 {
+    let documents = copy.documents().unwrap_or_default();
     let counted = documents
         .values()
         .filter(|document| is_counted(&document.value));
@@ -47,7 +47,7 @@ fn latest_revision<T>(mirror: &Mirror<T>, is_counted: impl Fn(&T) -> bool) -> i6
 }
 
 /// `None` if the stock records the product's removal, which may arrive before its deletion.
-fn item_for_sale(product: &Document<Product>, stock: &Mirrored<Stock>) -> Option<Item> {
+fn item_for_sale(product: &Document<Product>, stock: &DocumentMap<Stock>) -> Option<Item> {
     let stock = stock.get(&product.name);
     let is_removed = stock.is_some_and(|stock| stock.value.is_removed);
     (!is_removed).then(|| Item::new(product, stock))
@@ -57,16 +57,16 @@ fn item_for_sale(product: &Document<Product>, stock: &Mirrored<Stock>) -> Option
 /// for the first time.
 #[derive(Clone, Debug)]
 pub(crate) struct GoodsCache {
-    products: Mirror<Product>,
-    stock: Mirror<Stock>,
+    products: LiveCopy<Product>,
+    stock: LiveCopy<Stock>,
 }
 
 impl GoodsCache {
     /// Starts to load and watch the goods. The service is not ready until they have been loaded.
     pub(crate) fn watch(service: &Service) -> GoodsCache {
         GoodsCache {
-            products: service.mirror(&products(&service.store)),
-            stock: service.mirror(&stock(&service.store)),
+            products: service.live_copy(&products(&service.store)),
+            stock: service.live_copy(&stock(&service.store)),
         }
     }
 
@@ -74,8 +74,8 @@ impl GoodsCache {
     /// store until the goods have been loaded.
     pub(crate) fn watch_in_background(store: &Client) -> GoodsCache {
         GoodsCache {
-            products: products(store).mirror(),
-            stock: stock(store).mirror(),
+            products: products(store).live_copy_in_background(),
+            stock: stock(store).live_copy_in_background(),
         }
     }
 
@@ -104,7 +104,7 @@ impl GoodsCache {
         Ok(items.collect())
     }
 
-    fn documents(&self) -> Result<(Mirrored<Product>, Mirrored<Stock>), Problem> {
+    fn documents(&self) -> Result<(DocumentMap<Product>, DocumentMap<Stock>), Problem> {
         let message = "the goods have not been read from the store yet: try again in a moment";
         let both = self.products.documents().zip(self.stock.documents());
         both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))

@@ -13,8 +13,8 @@
 //!
 //! The service calls `payments` for each new order, and staff ship it: see [`shipping`].
 //!
-//! `Documents` are JSON values under a key prefix: `below` narrows the prefix, and `mirror` follows
-//! them in memory. A `Problem` is an HTTP error response.
+//! `Documents` are JSON values under a key prefix: `below` narrows the prefix, and a `LiveCopy`
+//! follows them in memory. A `Problem` is an HTTP error response.
 
 pub(crate) mod shipping;
 
@@ -26,7 +26,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use example_service::{Input, Problem, RequestId, Service, new_id, retry};
 use http::{HeaderMap, StatusCode};
-use kv_client::{Client, Document, Documents, Error, Mirror};
+use kv_client::{Client, Document, Documents, Error, LiveCopy};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -97,7 +97,7 @@ struct Orders {
     statuses: Documents<Status>,
     tasks: Documents<QueuedTask>,
     /// The tasks, in memory.
-    queue: Mirror<QueuedTask>,
+    queue: LiveCopy<QueuedTask>,
     addresses: Documents<Address>,
     payments: PaymentsClient,
     verifier: Verifier,
@@ -123,7 +123,7 @@ pub(crate) async fn run(service: Service, args: backend::Args) -> anyhow::Result
         orders: orders(store),
         statuses: statuses(store),
         tasks: tasks(store),
-        queue: service.mirror(&tasks(store)),
+        queue: service.live_copy(&tasks(store)),
         addresses: addresses(store),
         payments: PaymentsClient::new(&args.balancer)?,
         verifier: Verifier::watch(&service),
@@ -435,7 +435,10 @@ impl Orders {
     async fn restock_declined_orders(&self) {
         let mut tasks = self.queue.clone();
         loop {
-            let queued = tasks.changed().await;
+            // The copy logs its own problems.
+            let Ok(queued) = tasks.changed().await else {
+                continue;
+            };
             for task in queued
                 .values()
                 .filter(|task| task.value.task == Task::Return)

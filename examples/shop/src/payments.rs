@@ -7,7 +7,7 @@
 //! Nobody pays twice, because the provider knows the ID of each order and does not charge it again.
 //! An outcome is stored only if the task is unchanged, and by a leader only while it leads.
 //!
-//! `Documents` are JSON values under a key prefix, which `mirror` follows in memory.
+//! `Documents` are JSON values under a key prefix, which a `LiveCopy` follows in memory.
 
 pub(crate) mod grpc;
 
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use example_service::{Http, Problem, RequestId, Service, retry};
 use http::Method;
 use kv_client::{
-    Breaker, BreakerRules, Client, Document, DocumentError, Documents, Error, LeaderGuard, Mirror,
-    Transaction,
+    Breaker, BreakerRules, Client, Document, DocumentError, Documents, Error, LeaderGuard,
+    LiveCopy, Transaction,
 };
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -140,13 +140,13 @@ impl Payments {
     /// Starts a worker for each queued task. Dropping the future aborts all workers.
     async fn process_tasks(self: &Arc<Self>, leader: &LeaderGuard) {
         let fenced = self.store.transaction().when(leader.is_current());
-        let mut queue = self.tasks.mirror();
-        let mut queued = queue.changed().await;
+        let mut queue = self.tasks.live_copy_in_background();
         // Tasks are tracked by revision, because one order has several tasks in sequence.
         let mut started_revisions = HashSet::new();
         let mut workers = JoinSet::new();
 
         loop {
+            let queued = queue.documents().unwrap_or_default();
             let due: Vec<_> = queued
                 .values()
                 .filter(|task| self.is_due(task.value.task))
@@ -165,7 +165,8 @@ impl Payments {
             started_revisions = due.iter().map(|task| task.revision).collect();
 
             tokio::select! {
-                changed = queue.changed() => queued = changed,
+                // The copy logs its own problems.
+                _ = queue.changed() => {}
                 Some(_) = workers.join_next() => {}
             }
         }
@@ -180,7 +181,7 @@ impl Payments {
     async fn process_task(
         self: Arc<Self>,
         task: Document<QueuedTask>,
-        queue: Mirror<QueuedTask>,
+        queue: LiveCopy<QueuedTask>,
         fenced: Transaction,
     ) {
         tokio::time::sleep(LEADER_DELAY).await;

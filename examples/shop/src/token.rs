@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::{FromRef, FromRequestParts};
 use http::{StatusCode, header::AUTHORIZATION, request::Parts};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, decode, encode};
-use kv_client::{Client, Documents, Mirror};
+use kv_client::{Client, Documents, LiveCopy};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,7 @@ impl Issuer {
 #[derive(Clone, Debug)]
 pub(crate) struct Verifier {
     /// A copy of the public keys in memory, which a watch keeps up to date.
-    keys: Mirror<Pem>,
+    keys: LiveCopy<Pem>,
     /// A cache of verified tokens, because checking a signature takes longer than most requests.
     verified_tokens: Arc<Mutex<HashMap<String, Claims>>>,
 }
@@ -114,7 +114,7 @@ impl Verifier {
     /// Starts to watch the public key in the store.
     pub(crate) fn watch(service: &Service) -> Verifier {
         Verifier {
-            keys: service.mirror(&public_keys(&service.store)),
+            keys: service.live_copy(&public_keys(&service.store)),
             verified_tokens: Arc::default(),
         }
     }

@@ -8,15 +8,17 @@ use kv_proto::mvccpb::KeyValue;
 use kv_proto::mvccpb::event::EventType;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::CopyProblem;
-use crate::{Document, Documents, Error, Followed, Mirrored};
+use super::{CopyProblem, DocumentMap};
+use crate::{Document, Documents, Error, Followed};
 
 pub(super) struct State<T> {
-    pub(super) documents: Mirrored<T>,
+    /// `None` until the first read.
+    pub(super) documents: Option<DocumentMap<T>>,
     pub(super) change_count: u64,
     /// The current problems, numbered from 1 in the order in which they arose.
     pub(super) problems: BTreeMap<u64, CopyProblem>,
-    pub(super) is_connected: bool,
+    /// Whether the last attempt to read or follow the documents has failed.
+    has_failed: bool,
     problem_count: u64,
     /// The number of the current refusal.
     refusal: Option<u64>,
@@ -32,9 +34,15 @@ struct Stored {
     problem: Option<u64>,
 }
 
+impl<T> State<T> {
+    pub(super) fn is_connected(&self) -> bool {
+        self.documents.is_some() && !self.has_failed
+    }
+}
+
 impl<T: Serialize + DeserializeOwned + Clone> State<T> {
     pub(super) fn apply(&mut self, documents: &Documents<T>, item: Followed) {
-        self.is_connected = true;
+        self.has_failed = false;
         let refusal = self.refusal.take();
         self.remove_problem(refusal);
 
@@ -55,10 +63,10 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
     }
 
     pub(super) fn disconnect(&mut self, prefix: &str, error: Error) {
-        if self.is_connected {
+        if !self.has_failed {
             tracing::warn!(prefix, %error, "cannot follow the documents; trying again");
         }
-        self.is_connected = false;
+        self.has_failed = true;
 
         if error.is_refusal() && self.refusal.is_none() {
             self.refusal = Some(self.add_problem(CopyProblem::Refused(error)));
@@ -66,6 +74,11 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
     }
 
     fn replace_all(&mut self, documents: &Documents<T>, kvs: &[KeyValue]) {
+        if self.documents.is_none() {
+            // The first read is a change even if it finds nothing.
+            self.documents_mut();
+        }
+
         let mut absent: HashSet<String> = self.stored.keys().cloned().collect();
         for kv in kvs {
             let name = documents.name_of(kv);
@@ -110,7 +123,11 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
         let problem = self.stored.remove(name).and_then(|stored| stored.problem);
         self.remove_problem(problem);
 
-        if self.documents.contains_key(name) {
+        if self
+            .documents
+            .as_ref()
+            .is_some_and(|all| all.contains_key(name))
+        {
             self.documents_mut().remove(name);
         }
     }
@@ -118,7 +135,7 @@ impl<T: Serialize + DeserializeOwned + Clone> State<T> {
     /// Copies the map only if a reader still holds it.
     fn documents_mut(&mut self) -> &mut BTreeMap<String, Document<T>> {
         self.change_count += 1;
-        Arc::make_mut(&mut self.documents)
+        Arc::make_mut(self.documents.get_or_insert_default())
     }
 
     fn add_problem(&mut self, problem: CopyProblem) -> u64 {
@@ -145,10 +162,10 @@ fn parse<T: DeserializeOwned>(name: &str, kv: &KeyValue) -> serde_json::Result<D
 impl<T> Default for State<T> {
     fn default() -> State<T> {
         State {
-            documents: Arc::default(),
+            documents: None,
             change_count: 0,
             problems: BTreeMap::new(),
-            is_connected: false,
+            has_failed: false,
             problem_count: 0,
             refusal: None,
             stored: HashMap::new(),

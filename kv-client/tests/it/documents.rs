@@ -6,7 +6,7 @@ use std::process::Command;
 
 use futures::future::join_all;
 use quorate_client::{
-    Client, Config, CopyProblem, Credentials, DocumentError, Documents, Followed,
+    Client, Config, CopyProblem, Credentials, DocumentError, Documents, Error, Followed,
 };
 use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, enable_auth, eventually, run_client};
 use serde::{Deserialize, Serialize};
@@ -123,7 +123,10 @@ async fn a_live_copy_reports_a_typo_and_keeps_the_last_valid_value() {
         put_rate(&client, "a", "2O").await;
         assert_eq!(invalid_name(soon(copy.changed()).await), "a");
         assert_eq!(copy.get("a"), Some(Limit { rate: 1 }));
-        assert_eq!((copy.documents().len(), copy.problems().len()), (1, 2));
+        assert_eq!(
+            (copy.documents().unwrap().len(), copy.problems().len()),
+            (1, 2)
+        );
 
         client.keys().delete("limits/never-valid").await.unwrap();
         put_rate(&client, "a", "20").await;
@@ -134,6 +137,33 @@ async fn a_live_copy_reports_a_typo_and_keeps_the_last_valid_value() {
         assert!(soon(copy.changed()).await.unwrap().is_empty());
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_live_copy_starts_while_the_store_is_down() {
+    let mut cluster = test_cluster().start().await.unwrap();
+    put_rate(&patient_client(cluster.endpoints()), "a", "1").await;
+    cluster.kill(0).unwrap();
+
+    let client = cluster.client();
+    let mut copy = limits(&client).live_copy_in_background();
+    let mut empty_copy = limits(&client).below("none").live_copy_in_background();
+    // The copies have begun earlier, so their first attempts fail no later than this one.
+    assert_matches!(
+        limits(&client).live_copy().await,
+        Err(Error::NoQuorum { .. })
+    );
+    assert_eq!((copy.documents(), copy.get("a")), (None, None));
+    assert!(!copy.is_connected() && copy.problems().is_empty());
+
+    cluster.restart(0).await.unwrap();
+    assert_eq!(soon(copy.changed()).await.unwrap()["a"].value.rate, 1);
+    assert!(copy.is_connected());
+    assert!(soon(empty_copy.changed()).await.unwrap().is_empty());
+
+    put_rate(&patient_client(cluster.endpoints()), "a", "2O").await;
+    assert_matches!(soon(copy.changed()).await, Err(CopyProblem::Invalid { .. }));
+    assert_eq!(copy.get("a"), Some(Limit { rate: 1 }));
 }
 
 #[tokio::test]
@@ -160,6 +190,10 @@ async fn a_live_copy_reports_rejected_credentials_and_recovers() {
 
     let wrong = limits(&login("app:wrong")).live_copy().await;
     assert!(wrong.unwrap_err().is_refusal());
+    let mut wrong = limits(&login("app:wrong")).live_copy_in_background();
+    assert_matches!(soon(wrong.changed()).await, Err(CopyProblem::Refused(_)));
+    assert_eq!(wrong.documents(), None);
+    drop(wrong);
 
     let mut copy = limits(&login("app:right")).live_copy().await.unwrap();
     run_client(&endpoint, "user revoke-role app reader --user root:secret");
@@ -189,11 +223,12 @@ async fn copies_and_locks_notice_a_store_that_has_gone_back() {
     put_rate(&client, "kept", "2").await;
     put_rate(&client, "lost", "1").await;
     let guard = client.mutex("lock").with_ttl(LONG_TTL_S).lock().await;
-    let (copy, mirror) = (limits(&client).live_copy().await, limits(&client).mirror());
+    let copy = limits(&client).live_copy().await;
+    let mut background_copy = limits(&client).live_copy_in_background();
     let (guard, copy) = (guard.unwrap(), copy.unwrap());
     let mut follow = client.follow("limits/");
     assert!(matches!(follow.next().await, Ok(Followed::All(kvs)) if kvs.len() == 2));
-    soon(mirror.clone().changed()).await;
+    soon(background_copy.changed()).await.unwrap();
 
     cluster.kill_all();
     cluster.wipe(0);
@@ -203,7 +238,7 @@ async fn copies_and_locks_notice_a_store_that_has_gone_back() {
     put_rate(&client, "new", "1").await;
 
     eventually("the restored documents", async || {
-        let copies = [copy.documents(), mirror.documents().unwrap()];
+        let copies = [&copy, &background_copy].map(|copy| copy.documents().unwrap());
         let is_restored = copies.iter().all(|documents| {
             documents.keys().eq(["kept", "new"]) && documents["kept"].value.rate == 1
         });

@@ -35,6 +35,25 @@ async fn tasks_of_one_process_exclude_each_other() {
 }
 
 #[tokio::test]
+async fn tasks_of_one_process_lead_one_at_a_time() {
+    on_both_stores(async |client| {
+        let election = client.election("vote").with_ttl(LONG_TTL_S);
+        let is_led = AtomicBool::new(false);
+
+        let tasks = (0..8).map(async |task| {
+            let value = format!("task-{task}");
+            let leader = election.campaign(&value).await.unwrap();
+            assert!(!is_led.swap(true, Ordering::SeqCst));
+            assert_eq!(election.leader().await.unwrap().unwrap(), value);
+            is_led.store(false, Ordering::SeqCst);
+            leader.resign().await.unwrap();
+        });
+        soon(join_all(tasks)).await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn try_lock_takes_only_a_free_lock() {
     on_both_stores(async |client| {
         let mutex = client.mutex("lock").with_ttl(LONG_TTL_S);
