@@ -3,7 +3,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! quorate-client = { version = "0.1", default-features = false, features = ["testing"] }
+//! quorate-client = { git = "REPOSITORY_URL", default-features = false, features = ["testing"] }
 //! ```
 //!
 //! ```
@@ -14,6 +14,11 @@
 //! let mut cluster = TestCluster::builder().nodes(3).start().await?;
 //! let keys = cluster.client().keys();
 //! keys.put("motto", "festina lente").await?;
+//!
+//! let leader = cluster.leader().await?;
+//! cluster.pause(leader)?;
+//! assert_ne!(cluster.leader().await?, leader);
+//! cluster.resume(leader)?;
 //!
 //! cluster.kill(0)?;
 //! cluster.restart(0).await?;
@@ -37,7 +42,7 @@ use crate::{Client, Config};
 /// Names the program to run instead of the `quorate` in `PATH`.
 const PROGRAM_VARIABLE: &str = "QUORATE_BINARY";
 const NODES_MAX: usize = 7;
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster of real `quorate node` processes, with its own ports on 127.0.0.1 and its own
@@ -93,6 +98,47 @@ impl TestCluster {
         self.nodes.iter().map(Node::endpoint).collect()
     }
 
+    /// The index of the leader. Waits for an election to end, and never names a node that is paused
+    /// or killed.
+    ///
+    /// # Errors
+    /// If too few nodes run for a quorum, if no leader is elected within a minute, or if the test
+    /// has enabled authentication, because the nodes then report their status only to a user.
+    pub async fn leader(&self) -> io::Result<usize> {
+        if !self.has_quorum() {
+            return Err(io::Error::other("too few nodes run to elect a leader"));
+        }
+
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
+            for (index, node) in self.nodes.iter().enumerate() {
+                if node.is_running() && node.is_leader().await? {
+                    return Ok(index);
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let message = format!("no leader was elected within {WAIT_TIMEOUT:?}");
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
+    }
+
+    /// Freezes a node, as a stalled machine would: its connections stay open, but it answers
+    /// nothing until [`TestCluster::resume`].
+    ///
+    /// # Errors
+    /// If there is no such node, or it has been killed.
+    pub fn pause(&mut self, index: usize) -> io::Result<()> {
+        self.node(index)?.pause()
+    }
+
+    /// Lets a paused node continue.
+    ///
+    /// # Errors
+    /// As [`TestCluster::pause`].
+    pub fn resume(&mut self, index: usize) -> io::Result<()> {
+        self.node(index)?.resume()
+    }
+
     /// Kills a node, as a crash would. The first node has the index 0.
     ///
     /// # Errors
@@ -120,10 +166,14 @@ impl TestCluster {
         })
     }
 
+    fn has_quorum(&self) -> bool {
+        let running_count = self.nodes.iter().filter(|node| node.is_running()).count();
+        running_count > self.nodes.len() / 2
+    }
+
     async fn wait_for(&mut self, index: usize) -> io::Result<()> {
-        let running_count = self.nodes.iter().filter(|node| node.is_started()).count();
-        let has_quorum = running_count > self.nodes.len() / 2;
-        let deadline = Instant::now() + START_TIMEOUT;
+        let has_quorum = self.has_quorum();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
 
         loop {
             for node in &mut self.nodes {
@@ -134,7 +184,7 @@ impl TestCluster {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(node.failure(&format!("is not ready after {START_TIMEOUT:?}")));
+                return Err(node.failure(&format!("is not ready after {WAIT_TIMEOUT:?}")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -4,9 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::{PROGRAM_VARIABLE, TestClusterBuilder};
 use crate::{Client, Config, Error};
@@ -26,6 +29,7 @@ pub(super) struct Node {
     client_port: Port,
     _peer_port: Port,
     process: Option<Child>,
+    is_paused: bool,
 }
 
 /// A TCP port that no other test takes. A UDP socket with the same number marks it, also while the
@@ -65,6 +69,7 @@ pub(super) fn prepare_all(settings: &TestClusterBuilder, dir: &Path) -> io::Resu
             client_port,
             _peer_port: peer_port,
             process: None,
+            is_paused: false,
         });
     }
     Ok(nodes)
@@ -82,6 +87,9 @@ fn isolated_command(program: &Path) -> Command {
 
     command.env("QUORATE_EXIT_WITH_PARENT", "1");
     command.stdin(Stdio::piped());
+    // A paused node cannot notice that this process has ended. The system continues the stopped
+    // members of a process group that has lost its parent.
+    command.process_group(0);
     command
 }
 
@@ -90,8 +98,8 @@ impl Node {
         format!("127.0.0.1:{}", self.client_port.number)
     }
 
-    pub(super) fn is_started(&self) -> bool {
-        self.process.is_some()
+    pub(super) fn is_running(&self) -> bool {
+        self.process.is_some() && !self.is_paused
     }
 
     pub(super) fn start(&mut self) -> io::Result<()> {
@@ -114,7 +122,32 @@ impl Node {
             process.kill()?;
             process.wait()?;
         }
+        self.is_paused = false;
         Ok(())
+    }
+
+    pub(super) fn pause(&mut self) -> io::Result<()> {
+        let pid = self.pid()?;
+        kill_process(pid, Signal::STOP)?;
+        self.is_paused = true;
+
+        // The node could answer a request until the signal has stopped all its threads.
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(pid), options)?;
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self) -> io::Result<()> {
+        kill_process(self.pid()?, Signal::CONT)?;
+        self.is_paused = false;
+        Ok(())
+    }
+
+    /// Checks that the process exists, because its ID may otherwise belong to another one.
+    fn pid(&mut self) -> io::Result<Pid> {
+        self.check_alive()?;
+        let pid = self.process.as_ref().map(Pid::from_child);
+        pid.ok_or_else(|| io::Error::other(format!("{} has been killed", self.name)))
     }
 
     /// Fails if the node was started and has exited by itself.
@@ -127,10 +160,7 @@ impl Node {
 
     /// Whether the node answers a linearizable read or, without `has_quorum`, reports its status.
     pub(super) async fn answers(&self, has_quorum: bool) -> bool {
-        let Ok(client) = Client::new(Config {
-            request_timeout: PROBE_TIMEOUT,
-            ..Config::new([self.endpoint()])
-        }) else {
+        let Ok(client) = self.probe_client() else {
             return false;
         };
 
@@ -141,6 +171,28 @@ impl Node {
         };
         // The test may have enabled authentication.
         answer.as_ref().err().is_none_or(Error::is_refusal)
+    }
+
+    pub(super) async fn is_leader(&self) -> io::Result<bool> {
+        // A leader that was paused takes itself for the leader until it has reached a quorum.
+        let has_quorum = true;
+        if !self.answers(has_quorum).await {
+            return Ok(false);
+        }
+
+        let client = self.probe_client().map_err(io::Error::other)?;
+        match client.status(&self.endpoint()).await {
+            Ok(status) => Ok(status.header.unwrap_or_default().member_id == status.leader),
+            Err(error) if error.is_refusal() => Err(io::Error::other(error)),
+            Err(_) => Ok(false),
+        }
+    }
+
+    fn probe_client(&self) -> Result<Client, Error> {
+        Client::new(Config {
+            request_timeout: PROBE_TIMEOUT,
+            ..Config::new([self.endpoint()])
+        })
     }
 
     pub(super) fn failure(&self, what: &str) -> io::Error {

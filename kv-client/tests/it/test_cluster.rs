@@ -1,6 +1,9 @@
 //! The temporary clusters that applications use in their tests.
 
+use std::assert_matches;
 use std::net::TcpStream;
+
+use quorate_client::Error;
 
 use super::{patient_client, test_cluster};
 
@@ -24,6 +27,47 @@ async fn nodes_restart_with_their_data_and_end_with_the_cluster() {
             .iter()
             .all(|node| TcpStream::connect(node).is_err())
     );
+}
+
+#[tokio::test]
+async fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
+    let mut cluster = test_cluster().nodes(3).start().await.unwrap();
+    let endpoints = cluster.endpoints();
+    let client_of = |index: usize| patient_client(vec![endpoints[index].clone()]);
+    let paused = cluster.leader().await.unwrap();
+
+    cluster.pause(paused).unwrap();
+    let status = cluster.client().status(&endpoints[paused]).await;
+    assert_matches!(status, Err(Error::Timeout { .. } | Error::NoQuorum { .. }));
+    assert!(TcpStream::connect(&endpoints[paused]).is_ok());
+
+    let successor = cluster.leader().await.unwrap();
+    assert_ne!(successor, paused);
+    let client = client_of(successor);
+    let status = client.status(&endpoints[successor]).await.unwrap();
+    assert_eq!(status.leader, status.header.unwrap().member_id);
+    client.keys().put("key", "value").await.unwrap();
+
+    cluster.resume(paused).unwrap();
+    let entry = client_of(paused).keys().get("key").await.unwrap();
+    assert_eq!(entry.unwrap().value, "value");
+}
+
+#[tokio::test]
+async fn a_paused_node_counts_as_down_until_it_restarts() {
+    let mut cluster = test_cluster().start().await.unwrap();
+    cluster.pause(0).unwrap();
+    // This must not wait for the node to stop again.
+    cluster.pause(0).unwrap();
+    let error = cluster.leader().await.unwrap_err().to_string();
+    assert!(error.contains("too few nodes"), "{error}");
+
+    cluster.restart(0).await.unwrap();
+    assert_eq!(cluster.leader().await.unwrap(), 0);
+
+    cluster.kill(0).unwrap();
+    let error = cluster.pause(0).unwrap_err().to_string();
+    assert_eq!(error, "node-0 has been killed");
 }
 
 #[tokio::test]
