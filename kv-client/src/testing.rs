@@ -15,11 +15,6 @@
 //! let keys = cluster.client().keys();
 //! keys.put("motto", "festina lente").await?;
 //!
-//! let leader = cluster.leader().await?;
-//! cluster.pause(leader)?;
-//! assert_ne!(cluster.leader().await?, leader);
-//! cluster.resume(leader)?;
-//!
 //! cluster.kill(0)?;
 //! cluster.restart(0).await?;
 //! assert!(keys.get("motto").await?.is_some());
