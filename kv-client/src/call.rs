@@ -34,7 +34,7 @@ impl EncodedRequest {
 
     pub(crate) async fn send(self, channel: Channel) -> Result<Bytes, Status> {
         let request_bytes = self.message.len();
-        let request_bytes_max = channel.options.request_bytes_max;
+        let request_bytes_max = channel.config.request_bytes_max;
         if request_bytes > request_bytes_max {
             let message = format!(
                 "the request has {request_bytes} bytes, but --max-request-bytes is {request_bytes_max}"
@@ -43,14 +43,14 @@ impl EncodedRequest {
         }
 
         let response_bytes_max = match self.method {
-            Method::Range => channel.options.range_bytes_max,
+            Method::Range => channel.config.range_bytes_max,
             // A limit on other responses could turn an executed write into an error.
             _ => usize::MAX,
         };
         // Commands that diagnose a cluster must be able to log in while it has no leader. Their
         // token only permits reading the state of the cluster.
         let is_diagnosis_login =
-            self.method == Method::Authenticate && channel.options.is_for_diagnosis;
+            self.method == Method::Authenticate && channel.config.is_for_diagnosis;
         let server_uri = channel.origin.clone();
         let mut client =
             Grpc::with_origin(channel, server_uri).max_decoding_message_size(response_bytes_max);

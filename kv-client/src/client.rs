@@ -16,7 +16,6 @@ use crate::call::EncodedRequest;
 use crate::connection::{Connection, Dialer};
 use crate::endpoint::Endpoint;
 use crate::failover::{self, Timeouts};
-use crate::options::Options;
 use crate::password_file::PasswordFile;
 use crate::pending_releases::PendingReleases;
 use crate::pool::EndpointPool;
@@ -91,14 +90,6 @@ pub fn set_password_file(client: &Client, file: Option<PasswordFile>) {
     }
 }
 
-/// Like [`Client::new`], with further settings.
-///
-/// # Errors
-/// Those of [`Client::new`].
-pub fn client_with_options(config: Config, options: Options) -> Result<Client, Error> {
-    Client::with_options(config, options)
-}
-
 /// A client of the one node at `address`, which shares the settings and the token of `client`.
 /// `endpoint` says whether to use TLS, and for which name.
 ///
@@ -142,11 +133,7 @@ impl Client {
     /// [`Error::InvalidEndpoint`] if there is no endpoint or one is malformed, [`Error::Tls`] if
     /// certificates cannot be used.
     pub fn new(config: Config) -> Result<Client, Error> {
-        Client::with_options(config, Options::default())
-    }
-
-    fn with_options(config: Config, options: Options) -> Result<Client, Error> {
-        let dialer = Dialer::new(&config)?.with_options(options);
+        let dialer = Dialer::new(&config)?;
         let mut connections = Vec::new();
         for endpoint in &config.endpoints {
             let endpoint = Endpoint::parse(endpoint)?;
@@ -189,8 +176,8 @@ impl Client {
         }
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.inner.dialer.options
+    pub(crate) fn config(&self) -> &Config {
+        &self.inner.dialer.config
     }
 
     pub(crate) fn pool(&self) -> &EndpointPool {

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
@@ -32,7 +31,6 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use crate::endpoint::Endpoint;
-use crate::options::Options;
 use crate::{Config, Error};
 
 /// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges;
@@ -56,12 +54,11 @@ type Connector = Box<dyn Fn(&str) -> AnyStream + Send + Sync>;
 /// The settings with which connections are opened.
 #[derive(Clone)]
 pub struct Dialer {
-    timeout: Duration,
     /// `None` if neither the configuration nor any of its endpoints requires TLS.
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
     tls_by_default: bool,
-    pub(crate) options: Arc<Options>,
+    pub(crate) config: Arc<Config>,
     /// Replaces the network in a simulation.
     pub(crate) connector: Arc<OnceLock<Connector>>,
     /// The value of `X-Forwarded-For` in every request.
@@ -87,20 +84,12 @@ impl Dialer {
         }
 
         Ok(Dialer {
-            timeout: config.dial_timeout,
             tls: needs_tls.then(|| config.tls.load()).transpose()?,
             tls_by_default,
-            options: Arc::default(),
+            config: Arc::new(config.clone()),
             connector: Arc::default(),
             forwarded_for: Arc::default(),
         })
-    }
-
-    /// Replaces the default options.
-    #[must_use]
-    pub fn with_options(self, options: Options) -> Dialer {
-        let options = Arc::new(options);
-        Dialer { options, ..self }
     }
 }
 
@@ -168,11 +157,11 @@ impl Connection {
                 None => self.dial().await,
             }
         };
-        match tokio::time::timeout(self.dialer.timeout, dial).await {
+        match tokio::time::timeout(self.dialer.config.dial_timeout, dial).await {
             Ok(result) => result,
             Err(_) => Err(DialError(format!(
                 "no connection within {:?}",
-                self.dialer.timeout
+                self.dialer.config.dial_timeout
             ))),
         }
     }
@@ -232,13 +221,18 @@ impl Connection {
         let address_count = addresses.len();
         for (index, address) in addresses.into_iter().enumerate() {
             let addresses_left = (address_count - index) as u32;
-            let address_timeout =
-                self.dialer.timeout.saturating_sub(started.elapsed()) / addresses_left;
+            let address_timeout = self
+                .dialer
+                .config
+                .dial_timeout
+                .saturating_sub(started.elapsed())
+                / addresses_left;
             match tokio::time::timeout(address_timeout, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => last_error = error,
                 Err(_) => {
-                    let text = format!("no connection within {:?}", self.dialer.timeout);
+                    let text =
+                        format!("no connection within {:?}", self.dialer.config.dial_timeout);
                     last_error = io::Error::other(text);
                 }
             }
@@ -257,8 +251,8 @@ impl Connection {
     ) -> Result<Channel, DialError> {
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(self.dialer.options.keep_alive_interval)
-            .keep_alive_timeout(self.dialer.options.keep_alive_timeout)
+            .keep_alive_interval(self.dialer.config.keep_alive_interval)
+            .keep_alive_timeout(self.dialer.config.keep_alive_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             // No limit: h2 also counts responses to requests that were given up, such as slow
@@ -303,9 +297,9 @@ impl Connection {
         Channel {
             sender,
             origin: self.endpoint.origin.clone(),
-            token: self.dialer.options.token.clone(),
+            token: self.dialer.config.token.clone(),
             forwarded_for: self.dialer.forwarded_for.get().cloned(),
-            options: Arc::clone(&self.dialer.options),
+            config: Arc::clone(&self.dialer.config),
             login_lock: Arc::clone(&self.login_lock),
         }
     }
@@ -320,7 +314,7 @@ pub struct Channel {
     /// The authentication token, sent with every request.
     token: Option<HeaderValue>,
     forwarded_for: Option<HeaderValue>,
-    pub(crate) options: Arc<Options>,
+    pub(crate) config: Arc<Config>,
     /// Held while logging in at this server, so that concurrent requests wait for the same token.
     /// Each server has its own lock, so that an unresponsive one does not block logins elsewhere.
     pub(crate) login_lock: Arc<tokio::sync::Mutex<()>>,

@@ -18,7 +18,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn range(&self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
-        if !self.options().limits_before_sorting {
+        if !self.config().limits_before_sorting {
             sort_before_limit(&mut request);
         }
         let needs_leader = !request.serializable;
@@ -50,7 +50,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::range`] or [`Client::put`].
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Error> {
-        if !self.options().limits_before_sorting {
+        if !self.config().limits_before_sorting {
             sort_ranges_before_limit(&mut request);
         }
         if is_read_only(&request) {

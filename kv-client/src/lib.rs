@@ -51,7 +51,6 @@ mod lock_queue;
 #[cfg(feature = "clap")]
 mod login;
 mod observe;
-mod options;
 mod password_file;
 mod pending_releases;
 mod pool;
@@ -114,8 +113,8 @@ pub mod internals {
         autopilot::{ClusterReport, cluster_report, fetch_document},
         classify::{Failure, FailureKind},
         client::{
-            client_with_options, client_without_credentials, has_endpoint, set_connector,
-            set_forwarded_for, set_password_file, single_node_client,
+            client_without_credentials, has_endpoint, set_connector, set_forwarded_for,
+            set_password_file, single_node_client,
         },
         cluster::defragment_and_erase_log,
         connection::{Channel, Connection, DialError, Dialer, SendError},
@@ -125,7 +124,6 @@ pub mod internals {
         key_range::ZERO_KEY,
         lease_cleanup::{prune_leases, write_with_ttl},
         mutex::lock_with_lease,
-        options::Options,
         password_file::{PasswordFile, read_password},
         quotas::{list_quotas, remove_quota, set_quota},
         range_stream::range_streamed,

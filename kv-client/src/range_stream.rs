@@ -23,7 +23,7 @@ async fn collect_range_stream(
     request: RangeRequest,
 ) -> Result<RangeResponse, Status> {
     let server_uri = channel.origin.clone();
-    let response_bytes_max = channel.options.range_bytes_max;
+    let response_bytes_max = channel.config.range_bytes_max;
     let mut service =
         KvClient::with_origin(channel, server_uri).max_decoding_message_size(response_bytes_max);
     let needs_leader = !request.serializable;

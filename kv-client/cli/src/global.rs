@@ -12,7 +12,7 @@ use super::text::Notation;
 use super::tls::TlsArgs;
 use super::transport::TransportArgs;
 use super::values::parse_duration;
-use kv_client::internals::{Options, PasswordFile, client_with_options, set_password_file};
+use kv_client::internals::{PasswordFile, set_password_file};
 use kv_client::{Client, Config, Credentials, Error};
 
 /// Global flags, allowed before and after the command's name.
@@ -100,11 +100,11 @@ impl Global {
     /// The configuration of the client. As in etcdctl, a token replaces the user.
     pub(crate) fn config(&self) -> Config {
         Config {
-            endpoints: self.endpoints.clone(),
             dial_timeout: self.dial_timeout,
             request_timeout: self.command_timeout,
             credentials: self.credentials().filter(|_| !self.transport.has_token()),
             tls: self.tls.config(),
+            ..Config::new(&self.endpoints)
         }
     }
 
@@ -113,21 +113,18 @@ impl Global {
         Some(Credentials::new(user, self.password.as_deref()))
     }
 
-    /// A client with this configuration, and with the transport flags, which `Config` cannot hold.
-    pub(crate) fn connect(&self, config: Config) -> Result<Client, Error> {
-        self.connect_with(config, self.transport.options())
-    }
-
     /// Like [`Global::connect`], for a client that only reads the state of the cluster. It can log
     /// in without a leader.
     pub(crate) fn connect_for_diagnosis(&self, config: Config) -> Result<Client, Error> {
-        let mut options = self.transport.options();
-        options.is_for_diagnosis = true;
-        self.connect_with(config, options)
+        self.connect(Config {
+            is_for_diagnosis: true,
+            ..config
+        })
     }
 
-    /// Creates a client that reads `--password-file` again whenever its password is rejected.
-    fn connect_with(&self, config: Config, options: Options) -> Result<Client, Error> {
+    /// A client with this configuration and the transport flags. It reads `--password-file` again
+    /// whenever its password is rejected.
+    pub(crate) fn connect(&self, config: Config) -> Result<Client, Error> {
         // `migrate` also connects with the credentials of its source, to which the password file
         // does not apply.
         let is_same_user = config.credentials == self.credentials();
@@ -137,7 +134,7 @@ impl Global {
             None
         };
 
-        let client = client_with_options(config, options)?;
+        let client = Client::new(self.transport.apply_to(config))?;
         set_password_file(&client, file.map(PasswordFile::new));
         Ok(client)
     }

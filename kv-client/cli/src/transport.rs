@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::ArgAction;
-use kv_client::internals::Options;
+use kv_client::Config;
 use kv_process::{errln, internals::srv_urls};
 use tonic::codegen::http::HeaderValue;
 
@@ -116,27 +116,25 @@ impl TransportArgs {
             .is_some_and(|token| !token.is_empty())
     }
 
-    /// The settings of the client library.
-    pub(crate) fn options(&self) -> Options {
-        let default = Options::default();
+    /// Adds these flags to the settings of a client.
+    pub(crate) fn apply_to(&self, config: Config) -> Config {
         // A size of 0 means no limit, and a timeout of 0 means the default.
         let limit_or_max =
             |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let timeout = self.keepalive_timeout.filter(|timeout| !timeout.is_zero());
 
-        Options {
+        Config {
             keep_alive_interval: match self.keepalive_time {
-                None => default.keep_alive_interval,
+                None => config.keep_alive_interval,
                 Some(Duration::ZERO) => None,
                 Some(interval) => Some(interval.max(KEEP_ALIVE_INTERVAL_MIN)),
             },
-            keep_alive_timeout: timeout.unwrap_or(default.keep_alive_timeout),
+            keep_alive_timeout: timeout.unwrap_or(config.keep_alive_timeout),
             request_bytes_max: limit_or_max(self.max_request_bytes),
             range_bytes_max: limit_or_max(self.max_recv_bytes),
             token: self.auth_jwt_token.clone().filter(|_| self.has_token()),
-            // Only the client of commands such as `status` may log in while there is no leader.
-            is_for_diagnosis: false,
             limits_before_sorting: self.is_etcdctl,
+            ..config
         }
     }
 
@@ -253,11 +251,9 @@ mod tests {
     #[test]
     fn pings_are_never_more_frequent_than_etcd_tolerates() {
         for (time, seconds) in [("2s", Some(6)), ("1m", Some(60)), ("0", None)] {
-            let options = parse_flags(&format!("--keepalive-time {time}")).options();
-            assert_eq!(
-                options.keep_alive_interval,
-                seconds.map(Duration::from_secs)
-            );
+            let flags = parse_flags(&format!("--keepalive-time {time}"));
+            let config = flags.apply_to(Config::new(["a:1"]));
+            assert_eq!(config.keep_alive_interval, seconds.map(Duration::from_secs));
         }
     }
 

@@ -259,7 +259,7 @@ fn key_generator(args: &BenchArgs) -> Result<KeyGenerator, Failure> {
 /// Opens all connections before the clock starts. Fails if one cannot be opened, because the load
 /// would not be the requested one.
 pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
-    let dialer = Dialer::new(&global.config())?.with_options(global.transport.options());
+    let dialer = Dialer::new(&global.transport.apply_to(global.config()))?;
     let mut connections = Vec::new();
     for endpoint in global.endpoints.iter().cycle().take(count as usize) {
         let connection = Connection::new(Endpoint::parse(endpoint)?, &dialer);
