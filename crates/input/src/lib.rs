@@ -4,11 +4,17 @@
 //! No error contains a part of the input, which may be a secret. Callers add the name of the file
 //! or flag.
 
+mod encoding;
+mod lines;
+
 use std::{
     fs::File,
-    io::{self, BufRead, ErrorKind, Read},
+    io::{self, ErrorKind, Read},
     path::Path,
 };
+
+use encoding::{BYTE_ORDER_MARK, Encoding};
+pub use lines::LineDecoder;
 
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
@@ -16,8 +22,6 @@ pub mod internals {
     // A descriptive name for a released item, whose own name cannot change.
     pub use crate::clean as trim_and_unquote;
 }
-
-const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads a file, which may also be a pipe or a device.
 ///
@@ -60,62 +64,11 @@ pub fn read_text(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<String>
 /// # Errors
 /// [`ErrorKind::InvalidData`] for any other encoding.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        _ => decode_utf8(bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes)),
-    }
-}
-
-fn decode_utf8(bytes: &[u8]) -> io::Result<String> {
-    std::str::from_utf8(bytes)
-        .map(str::to_owned)
-        .map_err(|error| {
-            let line_number = bytes[..error.valid_up_to()]
-                .split(|byte| *byte == b'\n')
-                .count();
-            let message = format!("line {line_number} is not UTF-8: save the text as UTF-8");
-            io::Error::new(ErrorKind::InvalidData, message)
-        })
-}
-
-fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, odd_byte) = bytes.as_chunks();
-    let text: Result<String, _> =
-        char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect();
-
-    match text {
-        Ok(text) if odd_byte.is_empty() => Ok(text),
-        _ => {
-            let message = "it begins as UTF-16 but does not continue so: save the text as UTF-8";
-            Err(io::Error::new(ErrorKind::InvalidData, message))
-        }
-    }
-}
-
-/// Reads the next line, and removes its LF or CRLF. `None` at the end of the input.
-///
-/// # Errors
-/// [`ErrorKind::FileTooLarge`] as soon as the line is longer than `bytes_max`, and those of the
-/// reader.
-pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    let bytes_max_with_crlf = (bytes_max as u64).saturating_add(2);
-    let bytes_read = input
-        .take(bytes_max_with_crlf)
-        .read_until(b'\n', &mut line)?;
-    if bytes_read == 0 {
-        return Ok(None);
-    }
-
-    if line.pop_if(|byte| *byte == b'\n').is_some() {
-        line.pop_if(|byte| *byte == b'\r');
-    }
-    if line.len() > bytes_max {
-        Err(too_large_error("a line is longer", bytes_max))
-    } else {
-        Ok(Some(line))
-    }
+    let encoding = Encoding::detect(bytes);
+    encoding.decode(bytes).ok_or_else(|| {
+        let valid_start = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        encoding.error(&format!("line {}", valid_start.split('\n').count()))
+    })
 }
 
 fn too_large_error(description: &str, bytes_max: usize) -> io::Error {
@@ -141,8 +94,8 @@ const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 #[must_use]
 pub fn clean(value: &str) -> &str {
     // Byte order marks and zero-width spaces are invisible, too.
-    let text =
-        value.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'));
+    let text = value
+        .trim_matches(|c: char| c.is_whitespace() || matches!(c, BYTE_ORDER_MARK | '\u{200b}'));
 
     for (open, close) in QUOTES {
         if let Some(quoted) = text.strip_prefix(open)
@@ -197,19 +150,5 @@ mod tests {
             file_error.to_string(),
             "it is larger than the limit of 1 MiB"
         );
-
-        let line_error = read_line(&mut io::BufReader::new(io::repeat(0)), 100).unwrap_err();
-        assert_eq!(
-            line_error.to_string(),
-            "a line is longer than the limit of 100 bytes"
-        );
-    }
-
-    #[test]
-    fn a_line_end_does_not_count_towards_the_limit() {
-        let mut input = &b"abc\r\n\nabc\nab\r"[..];
-        let lines: Vec<_> = std::iter::from_fn(|| read_line(&mut input, 3).unwrap()).collect();
-        assert_eq!(lines, [&b"abc"[..], b"", b"abc", b"ab\r"]);
-        assert!(read_line(&mut &b"abcd\n"[..], 3).is_err());
     }
 }

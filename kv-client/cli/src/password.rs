@@ -1,10 +1,11 @@
 //! Reads passwords, from a terminal without showing them, from a file, or from a line of standard
 //! input.
 
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use kv_client::internals::read_password;
+use kv_input::LineDecoder;
 
 use super::exit::Failure;
 use super::lines::{LineSource, SharedStdin};
@@ -68,42 +69,23 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
-    // If standard input is a script of commands, the password is its next line.
-    if SharedStdin::is_repl_script() {
-        // The script may be UTF-16. `SharedStdin` detected the encoding at its first line, so it
-        // must decode this line too.
-        let line = SharedStdin
-            .next_line()
-            .map_err(read_failure)?
-            .unwrap_or_default();
-        return read_first_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX).map_err(read_failure);
-    }
-
-    let mut input = io::stdin().lock();
-    let bytes_max = if input.is_terminal() {
-        TERMINAL_PASSWORD_BYTES_MAX
+    let line = if SharedStdin::is_repl_script() {
+        read_script_line()
+    } else if io::stdin().is_terminal() {
+        SharedStdin::read_line(TERMINAL_PASSWORD_BYTES_MAX)
     } else {
-        PASSWORD_BYTES_MAX
+        SharedStdin::read_line(PASSWORD_BYTES_MAX)
     };
-    read_first_line(&mut input, bytes_max).map_err(read_failure)
+
+    let line = line.map_err(read_failure)?.unwrap_or_default();
+    Ok(line.trim_end_matches('\r').to_owned())
 }
 
-fn read_first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> {
-    // 0xfe and 0xff begin the byte order marks of UTF-16. There, the byte of a newline also occurs
-    // inside other characters, so the whole input is decoded first.
-    let text = match input.fill_buf()? {
-        [0xfe | 0xff, ..] => kv_input::decode(&kv_input::read_from(input, bytes_max)?)?,
-        _ => String::from_utf8(kv_input::read_line(input, bytes_max)?.unwrap_or_default())
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))?,
-    };
-
-    Ok(text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .trim_end_matches('\r')
-        .to_owned())
+/// Consumes the whole line before applying the limit, so that the rest of a long password does not
+/// run as the script's next command.
+fn read_script_line() -> io::Result<Option<String>> {
+    let line = SharedStdin.next_line()?.unwrap_or_default();
+    LineDecoder::new().read_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX)
 }
 
 fn read_failure(error: io::Error) -> Failure {
