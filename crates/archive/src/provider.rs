@@ -3,7 +3,7 @@
 //! `object_store` panics on its first request if a setting is invalid in a URL or a header. That
 //! would crash each leader in turn, so all settings are validated here, at startup.
 
-use std::{str::FromStr, sync::Arc};
+use std::{path::Path, str::FromStr, sync::Arc};
 
 use object_store::{
     Certificate, ClientConfigKey, ClientOptions, ObjectStore,
@@ -15,10 +15,6 @@ use object_store::{
 use url::Url;
 
 use crate::{ArchiveError, retry::RetryPolicy};
-
-const CA_BUNDLE_BYTES_MAX: usize = 4 << 20;
-/// The ASN.1 tag of a sequence, and the marker of a two-byte length.
-const DER_CERTIFICATE_PREFIX: [u8; 2] = [0x30, 0x82];
 
 pub(crate) fn invalid_url_error() -> ArchiveError {
     ArchiveError::Url(
@@ -160,21 +156,12 @@ fn with_certificates_from_file(
         ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {reason}"))
     };
 
-    let bytes = kv_input::read(file, CA_BUNDLE_BYTES_MAX).map_err(|error| bundle_error(&error))?;
-    if bytes.starts_with(&DER_CERTIFICATE_PREFIX) {
-        return Err(bundle_error(
-            &"expected PEM, but this is DER: convert it with `openssl x509 -inform der`",
-        ));
-    }
-
-    // Decodes the text from UTF-8, or from UTF-16 as Windows PowerShell writes it.
-    let pem = kv_input::decode(&bytes).map_err(|error| bundle_error(&error))?;
-    match Certificate::from_pem_bundle(pem.as_ref()) {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates
-            .into_iter()
-            .fold(options, ClientOptions::with_root_certificate)),
-        _ => Err(bundle_error(&"expected certificates in PEM")),
-    }
+    let bundle = kv_tls::pem::certificates(Path::new(file));
+    let bundle = bundle.map_err(|error| bundle_error(&error))?;
+    bundle.iter().try_fold(options, |options, der| {
+        let certificate = Certificate::from_der(der).map_err(|error| bundle_error(&error))?;
+        Ok(options.with_root_certificate(certificate))
+    })
 }
 
 /// Whether a text can be part of a host name.
@@ -272,12 +259,12 @@ mod tests {
     #[test]
     fn der_ca_bundle_is_rejected_with_its_format_named() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, [0x30, 0x82, 0x01, 0xff]).unwrap();
+        std::fs::write(&file, [0x30, 0x82, 0x01, 0x00]).unwrap();
 
         let error =
             with_certificates_from_file(ClientOptions::new(), file.path().to_str().unwrap())
                 .unwrap_err();
-        assert!(error.to_string().contains("this is DER"), "{error}");
+        assert!(error.to_string().contains("convert DER"), "{error}");
     }
 
     #[test]

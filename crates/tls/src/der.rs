@@ -7,8 +7,10 @@ pub(crate) const INTEGER: u8 = 0x02;
 /// The tag of a BIT STRING.
 pub(crate) const BIT_STRING: u8 = 0x03;
 /// The tag of an OCTET STRING.
+#[cfg(test)]
 pub(crate) const OCTET_STRING: u8 = 0x04;
 /// The tag of an OBJECT IDENTIFIER.
+#[cfg(test)]
 pub(crate) const OBJECT_IDENTIFIER: u8 = 0x06;
 /// The tag of a SEQUENCE.
 pub(crate) const SEQUENCE: u8 = 0x30;

@@ -7,7 +7,7 @@ pub const HIDDEN: &str = "(hidden)";
 /// The end of both the BEGIN and the END marker of every private key in PEM.
 const KEY_MARKER_SUFFIX: &str = "PRIVATE KEY-----";
 /// `-----BEGIN` in base64. A Kubernetes secret holds PEM that is encoded again in this way.
-pub(crate) const BASE64_PEM_PREFIX: &str = "LS0tLS1CRUdJTi";
+const BASE64_PEM_PREFIX: &str = "LS0tLS1CRUdJTi";
 /// The length of the shortest private key in base64, which is one for Ed25519.
 const BASE64_KEY_CHARS_MIN: usize = 64;
 

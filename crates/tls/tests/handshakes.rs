@@ -889,7 +889,7 @@ fn errors_name_the_flag_and_the_file() {
     );
     assert_eq!(
         load_error(cert, &garbage, None),
-        format!("--key-file {}: no PEM key found", display(&garbage))
+        format!("--key-file {}: no PEM private key found", display(&garbage))
     );
     assert_eq!(
         load_error(cert, &other.key, None),

@@ -1,23 +1,30 @@
-//! Reads certificates, keys and revocation lists as people save them: PEM in any encoding and
-//! layout, or DER.
+//! Reads certificates, keys and revocation lists from PEM files.
 //!
 //! Errors have the kind [`io::ErrorKind::InvalidData`] if the contents are at fault, and never
 //! quote them. Callers add the flag and [the path](shown).
 
-mod blocks;
+mod file;
 
 use std::{io, path::Path};
 
+use rustls::pki_types::pem::SectionKind;
 pub use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 
 use crate::{der, secrets, weak_key};
-use blocks::{Block, BlockKind, PemFile};
+use file::PemFile;
 
 /// The largest file with certificates or keys. All public CAs together take 0.2 MiB.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 /// The largest file with revocation lists: a million certificates.
 const REVOCATION_FILE_BYTES_MAX: usize = 64 << 20;
+
+/// The kinds of blocks that hold a private key.
+const PRIVATE_KEY_KINDS: [SectionKind; 3] = [
+    SectionKind::PrivateKey,
+    SectionKind::RsaPrivateKey,
+    SectionKind::EcPrivateKey,
+];
 
 /// The path as a message may show it. Users sometimes pass a key itself instead of its path, as
 /// other programs allow. Such a "path" is replaced with a placeholder.
@@ -36,13 +43,19 @@ pub fn shown(path: &Path) -> &Path {
 /// # Errors
 /// If it cannot be read, has none, or one is damaged.
 pub fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let certificates = read_blocks_of_kind(path, FILE_BYTES_MAX, BlockKind::Certificate)?;
+    let file = parse(&read(path, FILE_BYTES_MAX)?)?;
+    let certificates = complete_blocks(&file, SectionKind::Certificate)?;
     Ok(certificates.into_iter().map(Into::into).collect())
 }
 
-/// Reads the revocation lists of a file, at least one.
+/// Reads the revocation lists of a file, at least one. As in etcd, the file may also be one list in
+/// DER.
 pub(crate) fn revocation_lists(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    read_blocks_of_kind(path, REVOCATION_FILE_BYTES_MAX, BlockKind::RevocationList)
+    let bytes = read(path, REVOCATION_FILE_BYTES_MAX)?;
+    if der::parse_sequence(&bytes).is_some() {
+        return Ok(vec![bytes]);
+    }
+    complete_blocks(&parse(&bytes)?, SectionKind::Crl)
 }
 
 /// Reads the first private key of a file.
@@ -51,15 +64,16 @@ pub(crate) fn revocation_lists(path: &Path) -> io::Result<Vec<Vec<u8>>> {
 /// If it cannot be read or has none, or the key is damaged, encrypted, weak or of an unsupported
 /// kind.
 pub fn private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
-    let file = read_pem_file(path, FILE_BYTES_MAX)?;
+    let file = parse(&read(path, FILE_BYTES_MAX)?)?;
 
     // As in Go, the contents decide the format: people who add markers by hand often choose the
     // wrong ones.
-    let block = find_block(&file, BlockKind::PrivateKey)?;
+    let der = find_block(&file, &PRIVATE_KEY_KINDS)
+        .ok_or_else(|| missing_block_error(&file, SectionKind::PrivateKey))?;
     let keys = crate::crypto::provider()
         .map_err(io::Error::other)?
         .key_provider;
-    let weakness = match PrivateKeyDer::try_from(block_der(block)?.to_vec()) {
+    let weakness = match PrivateKeyDer::try_from(der.to_vec()) {
         Ok(key) if keys.load_private_key(key.clone_key()).is_ok() => return Ok(key),
         // The crypto library rejects the key. Check for a weakness, to give a more precise reason.
         Ok(key) => weak_key::private_key_weakness(&key),
@@ -90,10 +104,10 @@ pub enum PublicKey {
 /// # Errors
 /// If it cannot be read or has neither, or the key is damaged or weak.
 pub fn public_key(path: &Path) -> io::Result<PublicKey> {
-    let file = read_pem_file(path, FILE_BYTES_MAX)?;
-    let block = find_block(&file, BlockKind::PublicKey)
-        .or_else(|error| find_block(&file, BlockKind::Certificate).or(Err(error)))?;
-    let der = block_der(block)?;
+    let file = parse(&read(path, FILE_BYTES_MAX)?)?;
+    let der = find_block(&file, &[SectionKind::PublicKey])
+        .or_else(|| find_block(&file, &[SectionKind::Certificate]))
+        .ok_or_else(|| missing_block_error(&file, SectionKind::PublicKey))?;
 
     let key_info = match X509Certificate::from_der(der) {
         Ok((_, certificate)) => Some(certificate.tbs_certificate.subject_pki),
@@ -120,127 +134,67 @@ pub fn public_key(path: &Path) -> io::Result<PublicKey> {
     }
 }
 
-fn read_pem_file(path: &Path, bytes_max: usize) -> io::Result<PemFile> {
+fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     match kv_input::read(path, bytes_max) {
-        Ok(bytes) => Ok(PemFile::parse(&bytes)),
         // `shown` hides a path that looks like PEM or a key, which the user has passed by mistake.
         Err(_) if shown(path) != path => Err(invalid_data(
             "expected the path of a file, not its contents".to_owned(),
         )),
-        Err(error) => Err(error),
+        result => result,
     }
 }
 
-/// The contents of all blocks of a kind, at least one.
-fn read_blocks_of_kind(path: &Path, bytes_max: usize, kind: BlockKind) -> io::Result<Vec<Vec<u8>>> {
-    let file = read_pem_file(path, bytes_max)?;
-    // Fails with an explanation if there is no such block.
-    find_block(&file, kind)?;
-    let matching = file.blocks.iter().filter(|block| block.kind == kind);
-    let contents = matching
-        .map(|block| block_der(block).map(<[u8]>::to_vec))
-        .collect::<io::Result<_>>()?;
+fn parse(bytes: &[u8]) -> io::Result<PemFile> {
+    PemFile::parse(bytes).map_err(invalid_data)
+}
 
-    let unsupported = file.blocks.iter().find(|block| {
-        matches!(
-            block.kind,
-            BlockKind::TrustedCertificate | BlockKind::Pkcs7 | BlockKind::Pkcs12
-        )
-    });
-    // Stray data lies outside all blocks, but looks like a part of a damaged one.
-    if let Some(cause) = unsupported
-        .and_then(describe_block)
-        .or(file.stray_data_error)
+/// The DER of all blocks of a kind, at least one.
+fn complete_blocks(file: &PemFile, kind: SectionKind) -> io::Result<Vec<Vec<u8>>> {
+    let blocks = file.blocks.iter().filter(|block| block.0 == kind);
+    let blocks: Vec<_> = blocks.map(|(_, der)| der.clone()).collect();
+    if blocks.is_empty() {
+        return Err(missing_block_error(file, kind));
+    }
+
+    match blocks
+        .iter()
+        .position(|der| der::parse_sequence(der).is_none())
     {
-        // The file is still accepted, so that an upgrade does not keep a server from starting. The
-        // level is `error`, because command-line clients hide warnings by default.
-        tracing::error!("a part of {} is skipped: {cause}", path.display());
+        None => Ok(blocks),
+        Some(index) => Err(invalid_data(format!(
+            "{} {} is damaged: a part of it is missing or repeated",
+            kind_name(kind),
+            index + 1
+        ))),
     }
-    Ok(contents)
 }
 
-/// The first block of a kind. If there is none, the error says what the file contains instead.
-fn find_block(file: &PemFile, kind: BlockKind) -> io::Result<&Block> {
-    if let Some(block) = file.blocks.iter().find(|block| block.kind == kind) {
-        return Ok(block);
-    }
-
-    let cause = explain_missing_block(file, kind);
-    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-    Err(invalid_data(format!(
-        "no PEM {} found{cause}",
-        kind_name(kind)
-    )))
+/// The DER of the first block that has one of these kinds.
+fn find_block<'a>(file: &'a PemFile, kinds: &[SectionKind]) -> Option<&'a [u8]> {
+    let block = file.blocks.iter().find(|(kind, _)| kinds.contains(kind));
+    block.map(|(_, der)| der.as_slice())
 }
 
-/// The most likely reason why a file has no block of this kind.
-fn explain_missing_block(file: &PemFile, kind: BlockKind) -> Option<String> {
+/// Says what the file contains instead of a block of this kind.
+fn missing_block_error(file: &PemFile, kind: SectionKind) -> io::Error {
     // A key in an unusable format explains more than anything else in the file.
-    if kind == BlockKind::PrivateKey
-        && let Some(key) = file
-            .blocks
-            .iter()
-            .find(|block| matches!(block.kind, BlockKind::EncryptedKey | BlockKind::SshKey))
-    {
-        return describe_block(key);
-    }
-
-    file.stray_data_error
-        .clone()
-        .or_else(|| file.blocks.iter().find_map(describe_block))
-}
-
-/// The DER of a block, if it is complete.
-fn block_der(block: &Block) -> io::Result<&[u8]> {
-    let cause = match &block.der {
-        // Keys are left to the crypto library, which tolerates bytes after their end.
-        Ok(der) if block.kind == BlockKind::PrivateKey || der::parse_sequence(der).is_some() => {
-            return Ok(der);
-        }
-        Ok(_) => "a part of it is missing or repeated",
-        Err(cause) => cause,
+    let cause = match (file.unsupported_key, file.blocks.first()) {
+        (Some(description), _) => format!(": it contains {description}"),
+        (None, Some((other, _))) => format!(": it contains a {}", kind_name(*other)),
+        (None, None) => String::new(),
     };
-
-    Err(invalid_data(format!(
-        "the {} at line {} is damaged: {cause}",
-        kind_name(block.kind),
-        block.line
-    )))
+    invalid_data(format!("no PEM {} found{cause}", kind_name(kind)))
 }
 
-fn kind_name(kind: BlockKind) -> &'static str {
+fn kind_name(kind: SectionKind) -> &'static str {
     match kind {
-        BlockKind::Certificate => "certificate",
-        BlockKind::RevocationList => "revocation list",
-        BlockKind::PublicKey => "public key",
-        _ => "key",
+        SectionKind::Certificate => "certificate",
+        SectionKind::Csr => "certificate request",
+        SectionKind::Crl => "revocation list",
+        SectionKind::PublicKey => "public key",
+        _ if PRIVATE_KEY_KINDS.contains(&kind) => "private key",
+        _ => "block of another kind",
     }
-}
-
-/// Describes an unexpected block for an error message, with a conversion command if one helps.
-fn describe_block(block: &Block) -> Option<String> {
-    let description = match block.kind {
-        BlockKind::Certificate => "a certificate",
-        BlockKind::TrustedCertificate => {
-            "a TRUSTED CERTIFICATE of OpenSSL: convert it with `openssl x509 -in FILE`"
-        }
-        BlockKind::CertificateRequest => "a certificate request, which a CA has yet to sign",
-        BlockKind::RevocationList => "a revocation list",
-        BlockKind::PrivateKey => "a private key",
-        BlockKind::EncryptedKey => {
-            "an encrypted key: remove its passphrase with `openssl pkey -in FILE -out NEW`"
-        }
-        BlockKind::SshKey => {
-            "a key in the format of OpenSSH: convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`"
-        }
-        BlockKind::PublicKey => "a public key",
-        BlockKind::Pkcs7 => {
-            "PKCS#7: convert it with `openssl pkcs7 -print_certs -in FILE`, and `-inform DER` if it is binary"
-        }
-        BlockKind::Pkcs12 => "PKCS#12: convert it with `openssl pkcs12 -nodes -in FILE -out NEW`",
-        BlockKind::Other => return None,
-    };
-    Some(format!("it contains {description}"))
 }
 
 fn invalid_data(message: String) -> io::Error {

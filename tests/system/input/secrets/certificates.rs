@@ -530,7 +530,7 @@ async fn every_revocation_list_in_a_file_is_applied() {
     shell.write(
         "ca.crl",
         lists
-            .map(|list| format!("\u{feff}{}", encode_pem("X509 CRL", &list).trim_end()))
+            .map(|list| format!("\u{feff}{}", encode_pem("X509 CRL", &list)))
             .concat(),
     );
 

@@ -10,40 +10,35 @@ use super::{
     member_flags,
 };
 
-/// Variants of `text` as editors, shells and templates save it.
-fn file_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let big_endian = encode_utf16le(text)
-        .chunks(2)
-        .flat_map(|unit| [unit[1], unit[0]])
-        .collect();
+/// Variants of `text` as editors save it in UTF-8.
+fn utf8_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let texts = [
         ("clean", text.to_owned()),
         ("byte order mark", format!("\u{feff}{text}")),
         ("CRLF", text.replace('\n', "\r\n")),
-        ("CR", text.replace('\n', "\r")),
-        ("no last newline", text.trim_end().to_owned()),
         (
             "indented",
             format!("\t {}", text.replace('\n', " \n\u{a0} ")),
         ),
-        ("literal \\n", text.replace('\n', "\\n")),
-        ("JSON", format!("{:?}\n", text.replace('\n', "\r\n"))),
-        ("one line", text.replace('\n', " ")),
         (
             "with text",
             format!("\n0 Bag Attributes\n-----\nsubject=CN = front-end 上\n{text}\n"),
         ),
     ];
-    let utf16_layouts = [
+    texts.map(|(name, text)| (name, text.into_bytes())).into()
+}
+
+/// Variants of `text` that can be read alone, but not joined with any other.
+fn whole_file_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let big_endian = encode_utf16le(text)
+        .chunks(2)
+        .flat_map(|unit| [unit[1], unit[0]])
+        .collect();
+    vec![
+        ("no last newline", text.trim_end().into()),
         ("UTF-16", encode_utf16le(&text.replace('\n', "\r\n"))),
         ("UTF-16BE", big_endian),
-    ];
-
-    texts
-        .into_iter()
-        .map(|(name, text)| (name, text.into_bytes()))
-        .chain(utf16_layouts)
-        .collect()
+    ]
 }
 
 #[test]
@@ -66,8 +61,8 @@ fn no_layout_loses_a_certificate_or_a_key() {
     let [ca_pem, leaf_pem] = expected
         .each_ref()
         .map(|der| encode_pem("CERTIFICATE", der));
-    for (first_name, first) in file_layouts(&ca_pem) {
-        for (second_name, second) in file_layouts(&leaf_pem) {
+    for (first_name, first) in utf8_layouts(&ca_pem) {
+        for (second_name, second) in utf8_layouts(&leaf_pem) {
             shell.write("file", [&*first, &second].concat());
             assert_eq!(
                 load_certificates(),
@@ -77,8 +72,10 @@ fn no_layout_loses_a_certificate_or_a_key() {
         }
     }
 
-    shell.write("file", expected.concat());
-    assert_eq!(load_certificates(), expected, "DER");
+    for (name, bytes) in whole_file_layouts(&format!("{ca_pem}{leaf_pem}")) {
+        shell.write("file", bytes);
+        assert_eq!(load_certificates(), expected, "{name}");
+    }
 
     // A certificate that is commented out is ignored, whether line by line or as a single line with
     // `\n` escapes.
@@ -102,13 +99,12 @@ fn no_layout_loses_a_certificate_or_a_key() {
     }
 
     let key = ca.key.serialize_der();
-    let other_formats = [
-        ("DER", key.clone()),
-        ("wrong label", encode_pem("RSA PRIVATE KEY", &key).into()),
-    ];
-    for (name, bytes) in file_layouts(&(ca_pem + &ca.key.serialize_pem()))
+    let with_key = ca_pem + &ca.key.serialize_pem();
+    let wrong_label = ("wrong label", encode_pem("RSA PRIVATE KEY", &key).into());
+    for (name, bytes) in utf8_layouts(&with_key)
         .into_iter()
-        .chain(other_formats)
+        .chain(whole_file_layouts(&with_key))
+        .chain([wrong_label])
     {
         shell.write("file", bytes);
         assert_eq!(pem::private_key(&file).unwrap().secret_der(), key, "{name}");
@@ -133,7 +129,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
         (
             "key-file",
             "openssl pkcs8 -topk8 -in key -passout pass:abcd -outform DER",
-            "an encrypted key",
+            "convert DER",
         ),
         (
             "key-file",
@@ -149,7 +145,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
         (
             "key-file",
             &format!("{generate_weak_key} | openssl rsa -outform DER"),
-            "a weak RSA key of 1024 bits",
+            "convert DER",
         ),
         (
             "key-file",
@@ -168,7 +164,12 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
             "grep -v -- ----- key",
             "line 1 is base64 without a BEGIN marker",
         ),
-        ("key-file", "head -n 2 key", "END marker is missing"),
+        ("key-file", "head -n 2 key", "it has no END marker"),
+        (
+            "cert-file",
+            "openssl x509 -in cert -outform DER",
+            "convert DER",
+        ),
         ("cert-file", "cat key", "it contains a private key"),
         (
             "cert-file",
@@ -182,7 +183,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
         ),
         (
             "cert-file",
-            "openssl crl2pkcs7 -nocrl -certfile cert -outform DER",
+            "openssl crl2pkcs7 -nocrl -certfile cert",
             "PKCS#7",
         ),
         (
@@ -193,7 +194,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
         (
             "cert-file",
             "sed 's/-----/—–/g' cert",
-            "line 1 has a BEGIN marker that is damaged",
+            "line 1 has a marker that is damaged",
         ),
         (
             "cert-file",
@@ -203,7 +204,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
         (
             "cert-file",
             "sed '$d' client-ca.pem; cat cert",
-            "at line 1 is damaged: its END marker is missing",
+            "at line 1 is damaged: it has no END marker",
         ),
         ("cert-file", "sed '3s/./?/' cert", "not valid base64"),
     ] {
@@ -223,43 +224,35 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
     }
 }
 
-/// A bundle with an unreadable part causes only a warning, because earlier releases accepted it.
-#[tokio::test]
-async fn a_certificate_that_is_skipped_is_reported() {
+/// Skipping the part would silently distrust a CA.
+#[test]
+fn a_bundle_with_an_unreadable_part_is_refused() {
     let shell = Shell::new();
     shell.run("quorate certs .").unwrap();
-    let (_node, port) = shell.start_member(
-        "quorate node",
-        "https",
-        "--cert-file server.pem --key-file server-key.pem",
-    );
+    let port = reserve_ports(1);
+    let damaged_marker = "has a marker that is damaged, or does not have the line to itself";
 
     for (generate_script, cause) in [
         ("sed 1d peer-ca.pem", "is base64 without a BEGIN marker"),
-        (
-            "sed '1s/-//' peer-ca.pem",
-            "has a BEGIN marker that is damaged",
-        ),
-        ("sed 's/^/> /' peer-ca.pem", "or follows other text"),
+        ("sed '1s/-//' peer-ca.pem", damaged_marker),
+        ("sed 's/^/> /' peer-ca.pem", damaged_marker),
+        ("tr '\\n' ' ' < peer-ca.pem", damaged_marker),
         (
             "openssl x509 -in peer-ca.pem -trustout",
             "a TRUSTED CERTIFICATE",
         ),
-        (
-            "openssl x509 -in peer-ca.pem -outform DER",
-            "DER that is damaged or joined with text",
-        ),
+        ("openssl x509 -in peer-ca.pem -outform DER", "convert DER"),
     ] {
         shell
             .run(&format!("(cat client-ca.pem; {generate_script}) > bundle"))
             .unwrap();
         let output = shell
-            .run_until_success(&format!(
+            .run(&format!(
                 "quorate put k v --endpoints https://127.0.0.1:{port} --cacert bundle"
             ))
-            .await;
+            .unwrap_err();
         assert!(
-            output.contains("a part of bundle is skipped") && output.contains(cause),
+            output.contains("bundle: ") && output.contains(cause),
             "{generate_script}: {output}"
         );
     }
@@ -339,7 +332,7 @@ async fn weak_ca_and_weak_signature_are_reported() {
 async fn jwt_keys_are_accepted_in_all_openssl_formats() {
     let shell = Shell::new();
     let generate_script = "openssl ecparam -genkey -name secp384r1 -out ec; openssl req -x509 -key ec -subj /CN=a -out ec.crt
-                openssl genrsa -out rsa 2048; openssl rsa -in rsa -outform DER -out rsa.der
+                openssl genrsa -out rsa 2048; cp rsa rsa.key
                 openssl rsa -in rsa -RSAPublicKey_out -out rsa.pub; openssl rsa -in rsa -pubout -out rsa.info";
     shell.run(generate_script).unwrap();
     for file in ["rsa", "rsa.info"] {
@@ -351,7 +344,7 @@ async fn jwt_keys_are_accepted_in_all_openssl_formats() {
 
     for options in [
         "ES384,priv-key=ec,pub-key=ec.crt",
-        "RS256,priv-key=rsa.der,pub-key=rsa.pub",
+        "RS256,priv-key=rsa.key,pub-key=rsa.pub",
         "PS256,priv-key=rsa,pub-key=rsa.info",
     ] {
         let (_node, port) = shell.start_member(
