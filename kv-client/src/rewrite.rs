@@ -1,7 +1,5 @@
 //! Undo, revert, export and import. etcd has no such calls, so only export works with it.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
 use http::Method;
 use kv_proto::{
@@ -129,11 +127,7 @@ impl Rewrite {
 }
 
 pub(crate) fn percent_encode(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in bytes {
-        let _ = write!(text, "%{byte:02x}");
-    }
-    text
+    percent_encoding::percent_encode(bytes, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 /// The result of [`Client::export`].

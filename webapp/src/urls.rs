@@ -5,7 +5,14 @@
 //! name must be the one that was sent.
 
 use kv_names::internals::Name;
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// Everything but RFC 3986's unreserved characters.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// Why a query or a form is invalid. The message is for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,42 +71,14 @@ pub(crate) fn parse_fields<const N: usize>(
 }
 
 fn percent_decode(text: &[u8]) -> Result<String, FormError> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.iter();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => match (
-                rest.next().and_then(parse_hex_digit),
-                rest.next().and_then(parse_hex_digit),
-            ) {
-                (Some(high), Some(low)) => high << 4 | low,
-                _ => return Err(FormError::BadEscape),
-            },
-            other => *other,
-        });
-    }
+    let text = str::from_utf8(text).map_err(|_| FormError::NotUtf8)?;
+    let bytes = kv_serve::percent_decode(&text.replace('+', " ")).ok_or(FormError::BadEscape)?;
     String::from_utf8(bytes).map_err(|_| FormError::NotUtf8)
 }
 
-fn parse_hex_digit(byte: &u8) -> Option<u8> {
-    char::from(*byte)
-        .to_digit(16)
-        .and_then(|digit| u8::try_from(digit).ok())
-}
-
-/// Percent-encodes everything but RFC 3986's unreserved characters, for use in path segments and
-/// query values.
+/// Percent-encodes a path segment or a query value.
 pub(crate) fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail");
-        }
-    }
-    encoded
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// The path of a name's page.

@@ -27,6 +27,7 @@ mod listener;
 mod metric_table;
 mod observer;
 mod overflow;
+mod percent;
 mod response;
 mod response_abort;
 mod shutdown;
@@ -59,6 +60,7 @@ use http_server::{BoxService, HttpServer};
 use last_packet::PlainStream;
 // `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
+pub use percent::percent_decode;
 use response::{BoxBody, BoxError};
 pub use response_abort::ends_with;
 use stop_grace::StopGrace;

@@ -3,10 +3,9 @@
 //! Anyone can read `/metrics`, so labels contain only prefixes that root has configured, and never
 //! the name of a key.
 
-use std::fmt::Write;
-
 use kv_core::internals::{QuotaStatus, has_quotas, quota_statuses};
 use metrics_exporter_prometheus::PrometheusBuilder;
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use crate::telemetry::catalog;
 use crate::{node::Node, runtime::blocking::block_in_place};
@@ -52,13 +51,6 @@ fn record(status: &QuotaStatus) {
 /// Percent-encodes a prefix for a label. The exporter's own escaping gives the same label for one
 /// backslash and for two, which would merge the series of different quotas.
 fn encode_label(prefix: &[u8]) -> String {
-    let mut label = String::new();
-    for &byte in prefix {
-        if byte.is_ascii_graphic() && !b"%\\\"".contains(&byte) {
-            label.push(char::from(byte));
-        } else {
-            let _ = write!(label, "%{byte:02X}");
-        }
-    }
-    label
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'\\').add(b'"');
+    percent_encode(prefix, ESCAPED).to_string()
 }

@@ -104,7 +104,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
 
 fn key_from_path(path: &str) -> Result<Bytes, Problem> {
     let encoded = path.strip_prefix(KEY_PATH_PREFIX).unwrap_or_default();
-    let key = text::percent_decode(encoded)
+    let key = kv_serve::percent_decode(encoded)
         .ok_or_else(|| Problem::bad_key("a % in the key must be followed by two hex digits"))?;
     Ok(key.into())
 }

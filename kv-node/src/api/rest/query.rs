@@ -4,8 +4,8 @@ use bytes::Bytes;
 use http::{HeaderMap, Uri};
 use kv_process::time::{self, When};
 use kv_proto::internals::messages::UNKNOWN_PARAMETER;
+use kv_serve::percent_decode;
 
-use super::text::percent_decode;
 use crate::api::{
     history,
     request::{calls::Consistency, session::Session},

@@ -1,26 +1,8 @@
-//! Decodes percent-encoded text, and represents keys and values in JSON.
+//! Represents keys and values in JSON.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_core::KeyValue;
 use serde::Serialize;
-
-/// Decodes percent-encoded text; `None` if a `%` is not followed by two hexadecimal digits.
-pub(super) fn percent_decode(text: &str) -> Option<Vec<u8>> {
-    let hex_digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
-
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.as_bytes().iter();
-    while let Some(&byte) = bytes.next() {
-        if byte == b'%' {
-            let high = hex_digit(bytes.next())?;
-            let low = hex_digit(bytes.next())?;
-            decoded.push(u8::try_from(high * 16 + low).ok()?);
-        } else {
-            decoded.push(byte);
-        }
-    }
-    Some(decoded)
-}
 
 /// A key-value pair in JSON. A key or value that is not UTF-8 is in its `_base64` field instead.
 #[derive(Debug, Serialize)]
@@ -98,21 +80,9 @@ fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn percent_escapes_are_decoded_and_invalid_ones_rejected() {
-        assert_eq!(
-            percent_decode("a%2Fb/c%ff%00+"),
-            Some(b"a/b/c\xff\0+".to_vec())
-        );
-        for bad in ["%", "%4", "a%4x", "%+1", "%%41", "%é"] {
-            assert_eq!(percent_decode(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn only_invalid_utf8_is_encoded_as_base64() {
@@ -148,18 +118,5 @@ mod tests {
             (keys_only.get("value"), keys_only.get("value_base64")),
             (None, None)
         );
-    }
-
-    proptest! {
-        #[test]
-        fn percent_encoded_key_round_trips(key: Vec<u8>) {
-            let encoded: String = key.iter().map(|byte| format!("%{byte:02x}")).collect();
-            prop_assert_eq!(percent_decode(&encoded), Some(key));
-        }
-
-        #[test]
-        fn decoding_never_panics(text: String) {
-            let _ = percent_decode(&text);
-        }
     }
 }
