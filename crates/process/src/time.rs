@@ -1,22 +1,23 @@
 //! Parses and formats points in time.
 
-mod freeform;
-mod shift;
-mod syntax;
+mod absolute;
+mod civil;
+mod error;
 
 use std::time::Duration;
 
 use chrono::{DateTime, Local, SecondsFormat};
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{Span, SpanRelativeTo, Timestamp, tz::TimeZone};
 
-use crate::{duration, numbers};
+use crate::numbers;
+use error::ParseTimeError;
 
 /// Describes the input that [`When::parse`] accepts, for use in error messages.
 pub const FORMS: &str =
     "a revision such as 1433, a time ago such as 10m, or a time such as 2026-03-01T14:30:00Z";
 
-/// The start of the year 10000, in milliseconds since 1970.
-const YEAR_10_000_MS: u64 = 253_402_300_800_000;
+/// No time is longer.
+const TEXT_BYTES_MAX: usize = 128;
 
 /// A point in the history of the store, given as a revision or as a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,66 +32,45 @@ pub enum When {
 }
 
 impl When {
-    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds
-    /// since 1970 (`@1772375400.5`), and the times with a zone that common programs print.
+    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), a time with a zone, such
+    /// as RFC 3339, or seconds since 1970 (`@1772375400.5`).
     pub fn parse(text: &str) -> Option<When> {
         let use_local_zone = false;
         When::read(text, use_local_zone).ok()
     }
 
-    /// [`When::parse`] or [`When::parse_local`], with the reason why a text is refused.
-    #[doc(hidden)]
+    /// Like [`When::parse`], with the reason why a text is refused. `use_local_zone` allows times
+    /// without a zone, such as `2026-03-01 14:30`, which are read in that of this machine.
     pub fn read(text: &str, use_local_zone: bool) -> Result<When, String> {
-        // Strip surrounding spaces and quotes.
-        let text = kv_input::internals::trim_and_unquote(text);
-        // A time this far in the future can only be milliseconds that were given as seconds.
-        if let Some(when) = When::parse_fixed_format(text)
-            .filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
-        {
-            return Ok(when);
-        }
-
-        let now = Timestamp::now();
-        // An unreadable local zone is an error only for a text that needs it.
-        let when = match use_local_zone.then(local_zone).transpose() {
-            Ok(zone) => freeform::parse(text, now, zone.as_ref()),
-            Err(zone_error) if freeform::needs_local_zone(text, now) => Err(zone_error),
-            Err(_) => freeform::parse(text, now, None),
+        let local_zone = if use_local_zone {
+            local_zone()
+        } else {
+            Err(ParseTimeError::NoZone)
         };
-        when.map_err(|error| error.to_string())
+        When::read_in_zone(text, &local_zone).map_err(|error| error.to_string())
     }
 
-    /// Parses the forms that need neither the current time nor a time zone.
-    fn parse_fixed_format(text: &str) -> Option<When> {
-        // `ungrouped` removes thousands separators.
-        if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
-            return (revision >= 0).then_some(When::Revision(revision));
+    fn read_in_zone(
+        text: &str,
+        local_zone: &Result<TimeZone, ParseTimeError>,
+    ) -> Result<When, ParseTimeError> {
+        let text = kv_input::internals::trim_and_unquote(text);
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(ParseTimeError::UnknownFormat);
+        }
+        if let Ok(revision @ 0..) = numbers::ungrouped(text).parse() {
+            return Ok(When::Revision(revision));
         }
 
-        if let Some(seconds) = text.strip_prefix('@') {
-            let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
-            // `duration::parse` uses floating point, and can be a nanosecond short. Add one, so
-            // that truncating to milliseconds does not lose a whole millisecond.
-            let fraction = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
-            let whole_ms = whole.parse::<u64>().ok()?.checked_mul(1000)?;
-            // The added nanosecond can complete the second.
-            let fraction_ms = fraction.as_millis().min(999) as u64;
-            let unix_ms = whole_ms.checked_add(fraction_ms)?;
-            return Some(When::At(unix_ms));
+        // Browsers print special spaces, and logs pad a day with a second one.
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        if let Some(ago) = parse_ago(&text) {
+            return Ok(When::Ago(ago));
         }
 
-        if let Some(duration) = parse_ago(text) {
-            return Some(When::Ago(duration));
-        }
-        from_unix_ms(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis())
-    }
-
-    /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in
-    /// the zone of this machine. A local time that occurs twice, as when summer time ends, is
-    /// rejected.
-    pub fn parse_local(text: &str) -> Option<When> {
-        let use_local_zone = true;
-        When::read(text, use_local_zone).ok()
+        let time = absolute::parse(&text, Timestamp::now(), local_zone)?;
+        let unix_ms = u64::try_from(time.as_millisecond());
+        unix_ms.map(When::At).or(Err(ParseTimeError::UnknownFormat))
     }
 
     /// The time in milliseconds since 1970; `None` for a revision.
@@ -125,23 +105,37 @@ pub fn unix_timestamp_hint(revision: i64) -> Option<String> {
 }
 
 /// The zone of this machine. Without any setting, as in many containers, that is UTC.
-fn local_zone() -> Result<TimeZone, freeform::ParseTimeError> {
+fn local_zone() -> Result<TimeZone, ParseTimeError> {
     match (TimeZone::try_system(), std::env::var_os("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), None) => Ok(TimeZone::UTC),
-        (Err(_), Some(value)) => Err(freeform::ParseTimeError::UnreadableTzVariable(
+        (Err(_), Some(value)) => Err(ParseTimeError::UnreadableTzVariable(
             value.to_string_lossy().into_owned(),
         )),
     }
 }
 
-fn from_unix_ms(unix_ms: i64) -> Option<When> {
-    u64::try_from(unix_ms).ok().map(When::At)
-}
-
+/// Parses a time before now, such as `10m`, `10 minutes ago`, `now-5m` or `now`.
 fn parse_ago(text: &str) -> Option<Duration> {
-    let text = text.strip_suffix("ago").unwrap_or(text).replace(' ', "");
-    duration::with_days(text.strip_prefix('-').unwrap_or(&text))
+    // To Grafana, `1M` is a month, which would be a minute in lower case. jiff would read
+    // `14:30:00` as a duration. A plus sign asks for the future.
+    if text.ends_with('M') || text.contains([':', '+']) {
+        return None;
+    }
+
+    let text = text.to_lowercase();
+    let span = match text.strip_prefix("now").map(str::trim_start) {
+        Some("") => "0s",
+        Some(rest) => rest.strip_prefix('-')?.trim_start(),
+        None => &text,
+    };
+    let span: Span = match span.split_once(' ') {
+        Some(("a" | "an", rest)) => format!("1 {rest}").parse().ok()?,
+        _ => span.parse().ok()?,
+    };
+
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Some(duration.unsigned_abs())
 }
 
 fn to_date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
@@ -170,6 +164,11 @@ mod tests {
 
     use super::*;
 
+    fn parse_local(text: &str) -> Option<When> {
+        let use_local_zone = true;
+        When::read(text, use_local_zone).ok()
+    }
+
     #[test]
     fn parse_accepts_revisions_durations_and_timestamps() {
         let minutes_ago = |n: u64| When::Ago(Duration::from_secs(n * 60));
@@ -180,9 +179,23 @@ mod tests {
             ("10m", minutes_ago(10)),
             (" 1h 30m ago", minutes_ago(90)),
             ("-10m", minutes_ago(10)),
-            ("1.5d1m", minutes_ago(2161)),
+            ("2d12h", minutes_ago(3600)),
+            ("1.5h", minutes_ago(90)),
+            ("86400000000ms", minutes_ago(1_440_000)),
+            ("now", minutes_ago(0)),
+            ("now-5m", minutes_ago(5)),
+            ("now - 1d", minutes_ago(1440)),
+            ("10 minutes ago", minutes_ago(10)),
+            ("an hour ago", minutes_ago(60)),
+            ("2 hours 30 minutes ago", minutes_ago(150)),
+            ("1 week ago", minutes_ago(10_080)),
             ("2026-03-01T14:30:00.5Z", time),
             ("2026-03-01 15:30:00.500+01:00", time),
+            (
+                "Mar  1 2026 2:30:00\u{202f}PM UTC",
+                When::At(1_772_375_400_000),
+            ),
+            ("@1772375400", When::At(1_772_375_400_000)),
             ("@1772375400.5", time),
             ("@1772375400.999999999", When::At(1_772_375_400_999)),
         ] {
@@ -196,6 +209,12 @@ mod tests {
             "d",
             "1m2d",
             "1.5",
+            "1.5d1m",
+            "+5m",
+            "now+5m",
+            "now-1M",
+            "1 month ago",
+            "14:30:00",
             "yesterday",
             "2026-03-01 14:30",
             "1969-01-01T00:00:00Z",
@@ -205,12 +224,12 @@ mod tests {
             assert_eq!(When::parse(text), None, "{text}");
         }
 
-        let midnight = When::parse_local("2026-03-01")
+        let midnight = parse_local("2026-03-01")
             .and_then(|when| when.unix_ms(0))
             .unwrap();
         assert!(local(midnight).starts_with("2026-03-01T00:00:00.000"));
         assert_eq!(
-            When::parse_local("2026-03-01 00:01"),
+            parse_local("2026-03-01 00:01"),
             Some(When::At(midnight + 60_000))
         );
     }
@@ -226,7 +245,7 @@ mod tests {
 
         #[test]
         fn parse_local_never_panics(text in "[-@0-9.:dhmsTZ ]{0,30}") {
-            let _ = When::parse_local(&text);
+            let _ = parse_local(&text);
         }
     }
 }

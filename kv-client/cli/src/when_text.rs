@@ -10,7 +10,7 @@ const TIME_FORMATS_HELP: &str = "\
 Accepted forms of a time:
   ago          90s, 2d12h, '10 minutes ago', now-5m
   local        14:30, '2:30 pm', 'yesterday 23:50', 2026-03-01, '2026-03-01 14:30:15', 'Mar 1 2026 14:30'
-  with a zone  2026-03-01T14:30:00Z, or a local form followed by UTC, +01:00, CET or Europe/Berlin
+  with a zone  2026-03-01T14:30:00Z, or a local form followed by UTC, +01:00 or Europe/Berlin
   since 1970   @1772375400";
 
 /// Reads a revision, which may be 0, or a time.
