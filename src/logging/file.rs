@@ -5,10 +5,9 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
-    time::SystemTime,
 };
 
-use chrono::{DateTime, NaiveDateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use parking_lot::Mutex;
 use serde::Deserialize;
 
@@ -73,10 +72,10 @@ impl LogFile {
     }
 
     pub(super) fn append(&self, line: &[u8]) -> io::Result<()> {
-        self.append_at(line, SystemTime::now().into())
+        self.append_at(line, Timestamp::now())
     }
 
-    fn append_at(&self, line: &[u8], now: DateTime<Utc>) -> io::Result<()> {
+    fn append_at(&self, line: &[u8], now: Timestamp) -> io::Result<()> {
         let mut file = self.file.lock();
         let rotation_result = self.rotate_if_full(&mut file, line.len(), now);
         // If the rotation has failed, a file that is too large is better than a lost line.
@@ -84,12 +83,7 @@ impl LogFile {
     }
 
     /// Starts a new file if rotation is enabled and a line of this size no longer fits.
-    fn rotate_if_full(
-        &self,
-        file: &mut File,
-        line_bytes: usize,
-        now: DateTime<Utc>,
-    ) -> io::Result<()> {
+    fn rotate_if_full(&self, file: &mut File, line_bytes: usize, now: Timestamp) -> io::Result<()> {
         let Some(rotation) = self.rotation else {
             return Ok(());
         };
@@ -99,7 +93,7 @@ impl LogFile {
         }
 
         let (prefix, suffix) = self.backup_prefix_and_suffix();
-        let backup_name = format!("{prefix}{}{suffix}", now.format(TIMESTAMP_FORMAT));
+        let backup_name = format!("{prefix}{}{suffix}", now.strftime(TIMESTAMP_FORMAT));
         match fs::rename(&self.path, self.path.with_file_name(backup_name)) {
             // The file was deleted, or an earlier attempt could not create the new file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -127,17 +121,17 @@ impl LogFile {
     }
 
     /// When the file with this name was rotated, if it is a backup of this log.
-    fn backup_time(&self, name: &OsStr) -> Option<DateTime<Utc>> {
+    fn backup_time(&self, name: &OsStr) -> Option<Timestamp> {
         let (prefix, suffix) = self.backup_prefix_and_suffix();
         let timestamp = name
             .to_str()?
             .strip_prefix(&prefix)?
             .strip_suffix(&suffix)?;
-        let time = NaiveDateTime::parse_from_str(timestamp, TIMESTAMP_FORMAT).ok()?;
-        Some(time.and_utc())
+        let time = DateTime::strptime(TIMESTAMP_FORMAT, timestamp).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()
     }
 
-    fn remove_old_backups(&self, rotation: Rotation, now: DateTime<Utc>) -> io::Result<()> {
+    fn remove_old_backups(&self, rotation: Rotation, now: Timestamp) -> io::Result<()> {
         let entries = fs::read_dir(self.path.parent().unwrap_or(&self.path))?;
         let mut backups = Vec::new();
         for entry in entries.flatten() {
@@ -150,7 +144,7 @@ impl LogFile {
         for (newer_count, (time, path)) in backups.iter().rev().enumerate() {
             let is_surplus = rotation.backups_max > 0 && newer_count >= rotation.backups_max;
             let has_expired = rotation.age_max_days > 0
-                && now - time > TimeDelta::days(rotation.age_max_days.into());
+                && now - *time > SignedDuration::from_hours(24 * i64::from(rotation.age_max_days));
             if is_surplus || has_expired {
                 fs::remove_file(path)?;
             }
@@ -185,7 +179,7 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
 
         for day in 0..5 {
-            let now = DateTime::UNIX_EPOCH + TimeDelta::days(day.into());
+            let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24 * i64::from(day));
             file.append_at(&vec![b'1' + day; 600 << 10], now).unwrap();
         }
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);

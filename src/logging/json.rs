@@ -1,9 +1,9 @@
 //! Log lines as JSON objects with etcd's fields: `level`, `ts`, `caller` and `msg`, followed by
 //! those of the event.
 
-use std::{fmt, time::SystemTime};
+use std::fmt;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use kv_process::internals::event_fields;
 use serde_json::Value;
 use tracing::{Event, Level, Subscriber};
@@ -42,15 +42,13 @@ where
             Level::INFO => "info",
             _ => "debug",
         };
-        let use_z_suffix = true;
-        let ts = DateTime::<Utc>::from(SystemTime::now())
-            .to_rfc3339_opts(SecondsFormat::Micros, use_z_suffix);
+        let ts = Timestamp::now();
         let caller = Value::from(fields.caller());
         let msg = &fields.message;
 
         write!(
             out,
-            r#"{{"level":"{level}","ts":"{ts}","caller":{caller},"msg":{msg}"#
+            r#"{{"level":"{level}","ts":"{ts:.6}","caller":{caller},"msg":{msg}"#
         )?;
         for (name, value) in &fields.extra {
             write!(out, ",{}:{value}", Value::from(*name))?;

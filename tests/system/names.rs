@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use chrono::{DateTime, TimeDelta};
+use jiff::Timestamp;
 use kv_names::internals::{Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{
@@ -66,7 +66,7 @@ async fn write_flood(system: &System, count: i64) {
     let mut puts = Vec::new();
     for number in 0..count {
         let name = Name::parse(&format!("Spam {number}")).unwrap();
-        let time = DateTime::UNIX_EPOCH + TimeDelta::seconds(FLOOD_START_S + number);
+        let time = Timestamp::from_second(FLOOD_START_S + number).unwrap();
         let stored = StoredEntry::new(&name, time, "web1", number as u128);
         let [newest_first, oldest_first] = stored.row_keys();
         puts.push(put_request(name_key(name.display_name()), stored.encode()));

@@ -1,6 +1,6 @@
 //! The current time, behind a trait so that tests can set it, and the formatting of times.
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use std::sync::Arc;
 
 const MINUTE_S: i64 = 60;
@@ -12,7 +12,7 @@ const YEAR_S: i64 = 365 * DAY_S;
 /// Returns the current time. A parameter of the app, so that tests can set it.
 pub trait Clock: Send + Sync {
     /// The current time in UTC.
-    fn now(&self) -> DateTime<Utc>;
+    fn now(&self) -> Timestamp;
 }
 
 /// The system clock.
@@ -20,21 +20,21 @@ pub trait Clock: Send + Sync {
 pub(crate) struct SystemClock;
 
 impl Clock for SystemClock {
-    fn now(&self) -> DateTime<Utc> {
-        Utc::now()
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
     }
 }
 
 impl<C: Clock + ?Sized> Clock for Arc<C> {
-    fn now(&self) -> DateTime<Utc> {
+    fn now(&self) -> Timestamp {
         (**self).now()
     }
 }
 
 /// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`,
 /// because the clocks of hosts differ.
-pub(crate) fn format_age(now: DateTime<Utc>, time: DateTime<Utc>) -> String {
-    let seconds = (now - time).num_seconds();
+pub(crate) fn format_age(now: Timestamp, time: Timestamp) -> String {
+    let seconds = (now - time).as_secs();
     let (count, unit) = match seconds {
         ..5 => return "just now".to_owned(),
         5..MINUTE_S => (seconds, "second"),
@@ -52,12 +52,12 @@ pub(crate) fn format_age(now: DateTime<Utc>, time: DateTime<Utc>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chrono::TimeDelta;
+    use jiff::SignedDuration;
     use kv_names::internals::rfc3339;
 
     #[test]
     fn age_is_formatted_in_the_largest_whole_unit() {
-        let now = DateTime::from_timestamp(1_800_000_000, 0).unwrap();
+        let now = Timestamp::constant(1_800_000_000, 0);
         for (seconds, expected) in [
             (-3_600, "just now"),
             (0, "just now"),
@@ -77,7 +77,7 @@ mod tests {
             (94_608_000, "3 years ago"),
         ] {
             assert_eq!(
-                format_age(now, now - TimeDelta::seconds(seconds)),
+                format_age(now, now - SignedDuration::from_secs(seconds)),
                 expected,
                 "{seconds} s"
             );
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn rfc3339_has_milliseconds_and_utc_suffix() {
-        let time = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap();
+        let time = Timestamp::from_millisecond(1_795_169_877_005).unwrap();
         assert_eq!(rfc3339(time), "2026-11-20T10:17:57.005Z");
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the parsers of forms, names and stored entries, for a fuzz target and a property test.
 
-use chrono::DateTime;
 use http::{HeaderMap, HeaderValue, Uri};
+use jiff::Timestamp;
 use kv_names::internals::{Name, NameError, Position, StoredEntry, check_scripts, comparison_key};
 
 use crate::cursor::Cursor;
@@ -123,7 +123,7 @@ fn check_name(name: &Name) {
         assert!(!word.is_ascii() && word.contains(letter));
     }
 
-    let stored = StoredEntry::new(name, DateTime::UNIX_EPOCH, "host", u128::MAX);
+    let stored = StoredEntry::new(name, Timestamp::UNIX_EPOCH, "host", u128::MAX);
     assert_eq!(StoredEntry::decode(&stored.encode()).ok(), Some(stored));
 }
 

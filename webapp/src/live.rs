@@ -386,7 +386,7 @@ impl FeedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chrono::DateTime;
+    use jiff::Timestamp;
     use kv_names::internals::{Name, name_key};
     use kv_proto::mvccpb::KeyValue;
     use proptest::prelude::*;
@@ -395,7 +395,7 @@ mod tests {
     fn put_event(revision: i64, name: &str) -> Event {
         let name = Name::parse(name).expect("a name");
         let (host, id) = ("web", 1);
-        let stored = StoredEntry::new(&name, DateTime::UNIX_EPOCH, host, id);
+        let stored = StoredEntry::new(&name, Timestamp::UNIX_EPOCH, host, id);
         let kv = KeyValue {
             key: name_key(name.display_name()).into(),
             value: stored.encode().into(),

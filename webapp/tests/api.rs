@@ -2,7 +2,7 @@
 
 use crate::common::store::FakeStore;
 use crate::common::{TestApp, header, read_json, read_text};
-use chrono::TimeDelta;
+use jiff::SignedDuration;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -60,7 +60,7 @@ async fn a_name_is_registered_once() {
     assert_eq!(read_json(response).await, (201, entry.clone()));
 
     let other_app = TestApp::start(&store, "web-2").await;
-    other_app.clock.advance(TimeDelta::minutes(3));
+    other_app.clock.advance(SignedDuration::from_mins(3));
     let (status, conflict) = other_app.register("ADA/lovelace").await;
     assert_eq!(status, 409);
     assert_eq!(
@@ -352,7 +352,7 @@ async fn register_many(app: &TestApp, count: usize) {
     for n in 0..count {
         // Three names share each millisecond, so that paging must order names with equal times.
         if n % 3 == 0 {
-            app.clock.advance(TimeDelta::milliseconds(1));
+            app.clock.advance(SignedDuration::from_millis(1));
         }
         assert_eq!(app.register(&format!("name {n}")).await.0, 201);
     }

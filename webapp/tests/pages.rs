@@ -5,7 +5,7 @@
 
 use crate::common::store::{FakeStore, Fault};
 use crate::common::{TestApp, header, read_text};
-use chrono::TimeDelta;
+use jiff::SignedDuration;
 use reqwest::Method;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -56,7 +56,7 @@ async fn submitted_form_redirects_to_a_confirmation() {
     let location = header(&response, "location").to_owned();
     assert_eq!(location, "/?registered=Ada%20Lovelace");
 
-    app.clock.advance(TimeDelta::minutes(3));
+    app.clock.advance(SignedDuration::from_mins(3));
     let (status, page) = app.get_page(&location).await;
     assert_eq!(status, 200);
     assert!(page.contains("</a> is registered: <time"));
@@ -84,7 +84,7 @@ async fn a_conflict_shows_the_existing_entry() {
     let (store, app) = start_store_and_app().await;
     app.submit("Ada").await;
     let other_app = TestApp::start(&store, "web-2").await;
-    other_app.clock.advance(TimeDelta::hours(2));
+    other_app.clock.advance(SignedDuration::from_hours(2));
 
     let (status, page) = read_text(other_app.submit("ADA").await).await;
     assert_eq!(status, 409);
@@ -321,7 +321,7 @@ async fn an_unchanged_front_page_costs_one_read_without_keys() {
     app.get_page("/").await;
     store.take_range_sizes();
 
-    app.clock.advance(TimeDelta::minutes(3));
+    app.clock.advance(SignedDuration::from_mins(3));
     let (_, page) = app.get_page("/").await;
     assert_eq!(store.take_range_sizes(), [0]);
     assert_eq!(listed_names(&page), ["Ada"]);
@@ -370,7 +370,7 @@ async fn name_is_listed_only_while_its_primary_key_exists() {
     let (store, app) = start_store_and_app().await;
     for name in ["Ada", "Grace"] {
         app.register(name).await;
-        app.clock.advance(TimeDelta::seconds(1));
+        app.clock.advance(SignedDuration::from_secs(1));
     }
 
     let (key, value) = store.entries_with_prefix("names/by-name/ada").remove(0);
@@ -512,7 +512,7 @@ async fn pagination_reaches_the_oldest_name_and_returns() {
     for n in 0..50 {
         // Up to four names per millisecond.
         if n % 4 == 0 {
-            app.clock.advance(TimeDelta::milliseconds(1));
+            app.clock.advance(SignedDuration::from_millis(1));
         }
         assert_eq!(app.register(&format!("name {n}")).await.0, 201);
     }

@@ -200,7 +200,7 @@ async fn run_scenario(
     );
 
     let capabilities = prepare_capabilities(fault, args)?;
-    let started = chrono::Utc::now();
+    let started = jiff::Timestamp::now();
     let seed = args.seed.unwrap_or_else(rand::random);
     let dir = create_run_dir(args, started)?;
     let mut cluster = set_up_cluster(args, capabilities, &dir).await?;
@@ -573,9 +573,13 @@ fn node_count(args: &Args) -> anyhow::Result<u16> {
 }
 
 /// Creates the directory of the run.
-fn create_run_dir(args: &Args, started: chrono::DateTime<chrono::Utc>) -> anyhow::Result<PathBuf> {
+fn create_run_dir(args: &Args, started: jiff::Timestamp) -> anyhow::Result<PathBuf> {
     let dir = args.out.clone().unwrap_or_else(|| {
-        let name = format!("{}-{}", started.format("%Y%m%d-%H%M%S"), std::process::id());
+        let name = format!(
+            "{}-{}",
+            started.strftime("%Y%m%d-%H%M%S"),
+            std::process::id()
+        );
         Path::new(RUNS_DIR).join(name)
     });
     create_data_dir(&dir)?;

@@ -2,7 +2,7 @@
 
 use crate::keys::{Position, name_key};
 use crate::name::Name;
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use kv_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -13,7 +13,7 @@ pub struct Entry {
     pub name: String,
     /// When the web host registered it, in whole milliseconds. RFC 3339 in JSON.
     #[serde(serialize_with = "as_rfc3339")]
-    pub registered_at: DateTime<Utc>,
+    pub registered_at: Timestamp,
     /// The host name of the web app that registered it.
     pub host: String,
 }
@@ -46,10 +46,9 @@ struct StoredJson {
 impl StoredEntry {
     /// Creates the entry of a new registration. `now` is truncated to milliseconds, and times
     /// before 1970 become 1970.
-    pub fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
-        let unix_ms = now.timestamp_millis().max(0);
-        let registered_at =
-            DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
+    pub fn new(name: &Name, now: Timestamp, host: &str, id: u128) -> StoredEntry {
+        let unix_ms = now.as_millisecond().max(0);
+        let registered_at = Timestamp::from_millisecond(unix_ms).unwrap_or(Timestamp::UNIX_EPOCH);
         let entry = Entry {
             name: name.display_name().to_owned(),
             registered_at,
@@ -60,7 +59,7 @@ impl StoredEntry {
 
     /// The entry's position in the list, which is ordered by time.
     pub fn position(&self) -> Position {
-        let unix_ms = u64::try_from(self.entry.registered_at.timestamp_millis()).unwrap_or(0);
+        let unix_ms = u64::try_from(self.entry.registered_at.as_millisecond()).unwrap_or(0);
         Position {
             unix_ms,
             id: self.id,
@@ -98,9 +97,10 @@ impl StoredEntry {
     pub fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
         let record: StoredJson =
             serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
-        let registered_at = DateTime::parse_from_rfc3339(&record.registered_at)
-            .map_err(|error| BadEntry(format!("registered_at: {error}")))?
-            .to_utc();
+        let registered_at = record
+            .registered_at
+            .parse::<Timestamp>()
+            .map_err(|error| BadEntry(format!("registered_at: {error}")))?;
         let id = u128::from_str_radix(&record.id, 16)
             .map_err(|error| BadEntry(format!("id: {error}")))?;
 
@@ -116,26 +116,23 @@ impl StoredEntry {
 }
 
 /// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
-pub fn rfc3339(time: DateTime<Utc>) -> String {
-    let use_z_suffix = true;
-    time.to_rfc3339_opts(SecondsFormat::Millis, use_z_suffix)
+pub fn rfc3339(time: Timestamp) -> String {
+    format!("{time:.3}")
 }
 
-fn as_rfc3339<S: Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
+fn as_rfc3339<S: Serializer>(time: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&rfc3339(*time))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chrono::TimeDelta;
 
     const REGISTRATION_ID: u128 = 7;
 
     /// An entry whose time has a fraction of a millisecond, which must be truncated.
     fn sample() -> StoredEntry {
-        let now = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap()
-            + TimeDelta::nanoseconds(999_999);
+        let now = Timestamp::constant(1_795_169_877, 5_999_999);
         StoredEntry::new(&Name::parse("Ada").unwrap(), now, "web-1", REGISTRATION_ID)
     }
 
@@ -160,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_clock_before_1970_counts_as_1970() {
-        let before = DateTime::from_timestamp_millis(-5).unwrap();
+        let before = Timestamp::from_millisecond(-5).unwrap();
         let stored = StoredEntry::new(
             &Name::parse("Ada").unwrap(),
             before,

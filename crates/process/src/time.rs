@@ -6,8 +6,8 @@ mod error;
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, SecondsFormat};
 use jiff::{Span, SpanRelativeTo, Timestamp, tz::TimeZone};
+use serde::Serializer;
 
 use crate::numbers;
 use error::ParseTimeError;
@@ -138,24 +138,42 @@ fn parse_ago(text: &str) -> Option<Duration> {
     Some(duration.unsigned_abs())
 }
 
-fn to_date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
-    let time = i64::try_from(unix_ms)
-        .ok()
-        .and_then(DateTime::from_timestamp_millis);
-    time.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC)
+fn to_timestamp(unix_ms: u64) -> Timestamp {
+    let unix_ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
+    Timestamp::from_millisecond(unix_ms).unwrap_or(Timestamp::MAX)
 }
 
 /// Formats a time in RFC 3339, in UTC.
 pub fn utc(unix_ms: u64) -> String {
-    let use_z_for_utc = true;
-    to_date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, use_z_for_utc)
+    format!("{:.3}", to_timestamp(unix_ms))
 }
 
 /// Formats a time in RFC 3339, in the zone of this machine.
 pub fn local(unix_ms: u64) -> String {
-    let local = to_date_time(unix_ms).with_timezone(&Local);
-    let use_z_for_utc = true;
-    local.to_rfc3339_opts(SecondsFormat::Millis, use_z_for_utc)
+    format_in_zone(unix_ms, &TimeZone::system())
+}
+
+fn format_in_zone(unix_ms: u64, zone: &TimeZone) -> String {
+    let time = to_timestamp(unix_ms);
+    match zone.to_offset(time) {
+        offset if offset.is_zero() => utc(unix_ms),
+        offset => format!("{:.3}", time.display_with_offset(offset)),
+    }
+}
+
+/// Serializes a time in RFC 3339, in UTC, with 0, 3, 6 or 9 decimals. jiff would drop all trailing
+/// zeros.
+///
+/// # Errors
+/// Those of the serializer.
+pub fn serialize<S: Serializer>(time: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
+    let decimals = match time.subsec_nanosecond() {
+        0 => 0,
+        nanoseconds if nanoseconds % 1_000_000 == 0 => 3,
+        nanoseconds if nanoseconds % 1_000 == 0 => 6,
+        _ => 9,
+    };
+    serializer.collect_str(&format_args!("{time:.decimals$}"))
 }
 
 #[cfg(test)]
@@ -232,6 +250,27 @@ mod tests {
             parse_local("2026-03-01 00:01"),
             Some(When::At(midnight + 60_000))
         );
+    }
+
+    #[test]
+    fn formatted_times_have_milliseconds_and_z_for_utc() {
+        assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
+        assert_eq!(utc(u64::MAX), "9999-12-30T22:00:00.999Z");
+
+        let london = TimeZone::posix("GMT0BST,M3.5.0/1,M10.5.0").unwrap();
+        assert_eq!(
+            [1_772_375_400_500, 1_782_916_200_000].map(|time| format_in_zone(time, &london)),
+            ["2026-03-01T14:30:00.500Z", "2026-07-01T15:30:00.000+01:00"]
+        );
+    }
+
+    #[test]
+    fn serialized_decimals_come_in_groups_of_three() {
+        for decimals in ["", ".500", ".000120", ".000000100"] {
+            let text = format!("2026-03-01T14:30:00{decimals}Z");
+            let json = serialize(&text.parse().unwrap(), serde_json::value::Serializer);
+            assert_eq!(json.unwrap(), text);
+        }
     }
 
     proptest! {

@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
-use chrono::{DateTime, Utc};
 use http::header::{HeaderName, REFERER, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
 use http_body::{Body, Frame, SizeHint};
+use jiff::Timestamp;
 use kv_process::line_log::LineLog;
 
 /// The status of a request whose client disconnected before the response began, as in nginx.
@@ -81,7 +81,8 @@ pub(crate) struct PendingLine {
 
 #[derive(Debug, serde::Serialize)]
 struct LogLine {
-    time: DateTime<Utc>,
+    #[serde(serialize_with = "kv_process::time::serialize")]
+    time: Timestamp,
     client: IpAddr,
     method: String,
     path: String,
@@ -110,7 +111,7 @@ impl PendingLine {
     ) -> PendingLine {
         let target = request.uri().path_and_query();
         let entry = LogLine {
-            time: Utc::now(),
+            time: Timestamp::now(),
             client: client.to_canonical(),
             method: request.method().to_string(),
             path: target.map_or("/", |target| target.as_str()).to_owned(),
@@ -184,7 +185,7 @@ impl LogLine {
         format!(
             "{} - - [{}] \"{} {} {}\" {} {} \"{}\" \"{}\" {:.3} {backend} {} {}\n",
             self.client,
-            self.time.format("%d/%b/%Y:%H:%M:%S %z"),
+            self.time.strftime("%d/%b/%Y:%H:%M:%S %z"),
             self.method,
             escape(&self.path),
             self.protocol,
@@ -268,7 +269,7 @@ mod tests {
     #[test]
     fn combined_format_has_all_fields_and_escapes_client_text() {
         let entry = LogLine {
-            time: DateTime::from_timestamp(971_211_336, 0).unwrap(),
+            time: Timestamp::constant(971_211_336, 0),
             client: IpAddr::from([127, 0, 0, 1]),
             method: "GET".into(),
             path: "/a".into(),

@@ -419,7 +419,7 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
     west.kill();
     east.wait_for_standby_state("following", last_revision)
         .await;
-    let outage_time = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+    let outage_time = format!("{:.3}", jiff::Timestamp::now());
     env.assert_fails(
         &east.with_endpoints("standby promote --force"),
         &[

@@ -4,7 +4,7 @@
 
 pub mod store;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp};
 use kv_client::{Client, Config};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
@@ -44,14 +44,14 @@ pub async fn fast_forward_timeouts<T>(store: &FakeStore, request: impl Future<Ou
 pub struct ManualClock(AtomicI64);
 
 impl ManualClock {
-    pub fn advance(&self, delta: TimeDelta) {
-        self.0.fetch_add(delta.num_milliseconds(), Ordering::SeqCst);
+    pub fn advance(&self, delta: SignedDuration) {
+        self.0.fetch_add(delta.as_millis() as i64, Ordering::SeqCst);
     }
 }
 
 impl Clock for ManualClock {
-    fn now(&self) -> DateTime<Utc> {
-        DateTime::from_timestamp_millis(self.0.load(Ordering::SeqCst)).expect("a time in range")
+    fn now(&self) -> Timestamp {
+        Timestamp::from_millisecond(self.0.load(Ordering::SeqCst)).expect("a time in range")
     }
 }
 

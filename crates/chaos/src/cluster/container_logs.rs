@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 
 use super::command::run_into_file;
 
@@ -12,7 +12,7 @@ use super::command::run_into_file;
 #[derive(Clone)]
 pub(crate) struct ContainerLogs {
     run_dir: PathBuf,
-    since: DateTime<Utc>,
+    since: Timestamp,
 }
 
 impl ContainerLogs {
@@ -20,7 +20,7 @@ impl ContainerLogs {
     pub(super) fn new(run_dir: &Path) -> ContainerLogs {
         ContainerLogs {
             run_dir: run_dir.to_owned(),
-            since: Utc::now(),
+            since: Timestamp::now(),
         }
     }
 
@@ -31,8 +31,7 @@ impl ContainerLogs {
         let file = File::options().create(true).append(true).open(&path);
         let file = file.with_context(|| format!("cannot create {}", path.display()))?;
 
-        let use_z = true;
-        let since = self.since.to_rfc3339_opts(SecondsFormat::Secs, use_z);
+        let since = format!("{:.0}", self.since);
         run_into_file(&["docker", "logs", "--since", &since, id], file)
     }
 }

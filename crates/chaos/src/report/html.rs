@@ -56,7 +56,7 @@ impl ReportPage<'_> {
             seed,
             ..
         } = self.summary;
-        let started = self.summary.started.format("%Y-%m-%d %H:%M:%S UTC");
+        let started = self.summary.started.strftime("%Y-%m-%d %H:%M:%S UTC");
 
         let mut sentences = vec![
             format!("{started}, {seconds:.0} s, {nodes} nodes, seed {seed}"),

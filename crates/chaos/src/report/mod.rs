@@ -41,7 +41,8 @@ pub(crate) struct RunSummary {
     /// The title of the run.
     pub(crate) title: String,
     /// When the run began.
-    pub(crate) started: chrono::DateTime<chrono::Utc>,
+    #[serde(serialize_with = "kv_process::time::serialize")]
+    pub(crate) started: jiff::Timestamp,
     /// The duration in seconds.
     pub(crate) seconds: f64,
     /// The seed of all random choices.
@@ -123,7 +124,7 @@ impl Conclusion {
 /// The data of a run for its [`RunSummary`].
 pub(crate) struct RunInfo {
     pub(crate) title: String,
-    pub(crate) started: chrono::DateTime<chrono::Utc>,
+    pub(crate) started: jiff::Timestamp,
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     /// When the clients stopped, in nanoseconds since the run began.
