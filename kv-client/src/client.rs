@@ -267,7 +267,7 @@ impl Client {
         C::Response::decode(response).map_err(invalid_response_error)
     }
 
-    pub(crate) fn call_single_endpoint_encoded<'a>(
+    fn call_single_endpoint_encoded<'a>(
         &'a self,
         endpoint: &'a str,
         request: EncodedRequest,
@@ -280,7 +280,7 @@ impl Client {
     }
 }
 
-pub(crate) fn invalid_response_error(error: prost::DecodeError) -> Error {
+fn invalid_response_error(error: prost::DecodeError) -> Error {
     Error::Rejected {
         code: Code::Internal,
         message: format!("cannot decode the response: {error}"),

@@ -37,7 +37,6 @@ mod cluster;
 mod config;
 mod connection;
 mod cursor;
-mod downgrade;
 mod endpoint;
 mod error;
 mod failover;
@@ -118,7 +117,6 @@ pub mod internals {
         },
         cluster::defragment_and_erase_log,
         connection::{Channel, Connection, DialError, Dialer, SendError},
-        downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,
         history::serializable_history,
         key_range::ZERO_KEY,

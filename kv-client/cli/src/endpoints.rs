@@ -60,20 +60,13 @@ impl Session {
         let client = &self.connect_for_diagnosis()?;
         let responses =
             query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
-                kv_client::internals::status_with_downgrade(client, &endpoint).await
+                client.status(&endpoint).await
             })
             .await;
 
         let rows: Vec<output::EndpointStatus<'_>> = responses
             .iter()
-            .map(|response| {
-                (
-                    response.endpoint.as_str(),
-                    response
-                        .printable_result()
-                        .map(|(status, _downgrade)| status),
-                )
-            })
+            .map(|response| (response.endpoint.as_str(), response.printable_result()))
             .collect();
 
         self.show_with_default_format(
@@ -98,7 +91,7 @@ impl Session {
         let mut statuses = responses
             .iter()
             .filter_map(|response| response.result.as_ref().ok());
-        let is_leader_missing = statuses.any(|(status, _downgrade)| status.leader == 0);
+        let is_leader_missing = statuses.any(|status| status.leader == 0);
         if is_leader_missing {
             let hint = "a majority of the nodes must be running and reach each other";
             return Err(Failure::new(Exit::NoQuorum, "a node has no leader", hint));

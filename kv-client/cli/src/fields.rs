@@ -3,7 +3,6 @@
 use std::fmt::{Display, Write};
 use std::ops::Range;
 
-use kv_client::internals::Downgrade;
 use kv_process::internals::EscapeControls;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
@@ -141,8 +140,8 @@ impl Fields {
     }
 
     /// One endpoint's status.
-    pub(super) fn status(self, endpoint: &str, status: &(StatusResponse, Downgrade)) -> Fields {
-        let (response, downgrade) = status;
+    pub(super) fn status(self, endpoint: &str, response: &StatusResponse) -> Fields {
+        let downgrade = response.downgrade_info.clone().unwrap_or_default();
 
         self.header(response.header.as_ref())
             .quoted("Version", response.version.as_bytes())
