@@ -88,11 +88,12 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         return Err(NOT_TEXT);
     }
 
-    let mut text = text.replace('\u{feff}', "");
+    let mut text = text.replace('\u{feff}', "").replace("\r\n", "\n");
     for (synonym, label) in LABEL_SYNONYMS {
         text = text.replace(synonym, label);
     }
-    Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
+    let lines: Vec<_> = text.split(['\n', '\r']).map(str::trim).collect();
+    Ok(lines.join("\n"))
 }
 
 /// Fails unless every marker has a line of its own, and BEGIN and END alternate.
@@ -197,7 +198,6 @@ mod tests {
             (BLOCK.replacen('-', "", 1), "line 4 has a marker"),
             (BLOCK.replace("-----", "—–"), "line 4 has a marker"),
             (BLOCK.replace('\n', " "), "line 4 has a marker"),
-            (BLOCK.replace('\n', "\r"), "line 4 has a marker"),
             (BLOCK.replace('\n', "\\n"), "line 4 has a marker"),
             (BLOCK.trim_end().repeat(2), "line 6 has a marker"),
             (BLOCK.replace("-----BEGIN", ""), "line 6 has an END marker"),

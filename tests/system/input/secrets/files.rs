@@ -16,6 +16,7 @@ fn utf8_layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("clean", text.to_owned()),
         ("byte order mark", format!("\u{feff}{text}")),
         ("CRLF", text.replace('\n', "\r\n")),
+        ("CR", text.replace('\n', "\r")),
         (
             "indented",
             format!("\t {}", text.replace('\n', " \n\u{a0} ")),
