@@ -422,9 +422,9 @@ fn refuse_ignored_settings(matches: &clap::ArgMatches) -> Result<(), clap::Error
 #[cfg(feature = "demo")]
 fn with_fault_help(parser: Command, arguments: &[OsString]) -> Command {
     match arguments {
-        [_, command, rest @ ..] if command == "chaos" => parser.mut_subcommand("chaos", |chaos| {
-            quorate_chaos::internals::with_fault_help(chaos, rest)
-        }),
+        [_, command, rest @ ..] if command == "chaos" => {
+            parser.mut_subcommand("chaos", |chaos| quorate_chaos::with_fault_help(chaos, rest))
+        }
         _ => parser,
     }
 }

@@ -27,8 +27,8 @@ use anyhow::Context;
 use kv_cli::{BUILD_WARNING, few_worker_threads};
 use kv_node::cli::LogArgs;
 use kv_process::{
-    child::EXIT_WITH_PARENT, errln, internals::configured_threads,
-    lifeline::shutdown as shutdown_signal, log as start_client_log, log_level,
+    child::EXIT_WITH_PARENT, configured_threads, errln, lifeline::shutdown as shutdown_signal,
+    log as start_client_log, log_level,
 };
 use loadbalancer::commands::announce::run_helper as run_announce_helper_if_requested;
 use tracing_subscriber::filter::LevelFilter;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
 use kv_cli::{Global, WriteOut, format_table};
-use kv_process::{errln, internals::escape_json_controls, output::print};
+use kv_process::{errln, output::print, plain::escape_json_controls};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
 use loadbalancer::commands::{Probe, ProbeArgs};

@@ -7,7 +7,7 @@ use std::{
 
 use clap::Command;
 use kv_node::RunError;
-use kv_process::internals::{escape_controls, format_with_causes};
+use kv_process::{plain::escape_controls, words::format_with_causes};
 use kv_tls::internals::redact_secrets;
 
 /// Exit code for an invalid command line, the same as clap's.

@@ -5,10 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use http::HeaderValue;
-use kv_tls::{
-    ClientFiles, ClientTls,
-    internals::{AllowedCertificates, FlagNames},
-};
+use kv_tls::{AllowedCertificates, ClientFiles, ClientTls, FlagNames};
 
 use crate::{Error, endpoint::Endpoint};
 

@@ -24,7 +24,7 @@ use kv_proto::{
         is_unprocessed_after_goaway,
     },
 };
-use kv_tls::{Alpn, AnyStream, ClientTls, Corked, internals::notify_on_first_byte};
+use kv_tls::{Alpn, AnyStream, ClientTls, Corked, notify_on_first_byte};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -123,7 +123,7 @@ pub use startup::{
 };
 pub use telemetry::audit::AuditOptions;
 
-use kv_process::internals::make_new_files_private;
+use kv_process::private::make_new_files_private;
 
 /// The tables from which the reference is generated.
 pub mod reference {

@@ -36,7 +36,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use bytes::Bytes;
 use kv_core::{Command, Put, Range};
 use kv_node::{AuthOptions, Bootstrap, CorruptionChecks, Env, Policy, Running, Settings};
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use tokio::time::Instant;
 
 use crate::common::{

@@ -11,8 +11,9 @@ use kv_node::{
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
-    Alpn, ClientFiles, ClientTls, Connector, PeerCertificate, Protocols, ServerFiles, ServerTls,
-    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
+    AllowedCertificates, Alpn, ClientFiles, ClientTls, Connector, FlagNames, PeerCertificate,
+    Protocols, ServerFiles, ServerTls,
+    testing::{CertAndKey, CertificateOptions, TestCa},
 };
 use tempfile::TempDir;
 use tokio::{

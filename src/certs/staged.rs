@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use kv_process::internals::durable;
+use kv_process::durable;
 
 /// Files whose new contents wait in temporary files until `commit`. Dropping this value without a
 /// commit deletes the temporary files.

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use kv_process::internals::deny_other_users;
+use kv_process::private::deny_other_users;
 use kv_process::{errln, private};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use jiff::Timestamp;
-use kv_process::internals::event_fields;
+use kv_process::event_fields;
 use serde_json::Value;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::{

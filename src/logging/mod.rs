@@ -12,7 +12,7 @@ use std::{
 };
 
 use kv_node::cli::LogArgs;
-use kv_process::{internals::LineQueue, plain::LogFields};
+use kv_process::{LineQueue, plain::LogFields};
 use tracing::{Level, Metadata};
 use tracing_subscriber::{
     Layer,

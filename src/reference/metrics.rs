@@ -1,7 +1,7 @@
 //! docs/reference/metrics.md: the metrics of all servers. tests/system/surface/metrics.rs compares
 //! the page with what real servers report.
 
-use kv_serve::internals::MetricInfo;
+use kv_serve::MetricInfo;
 
 use super::markdown::{code_list, inline_code, inline_text, table};
 use super::template;

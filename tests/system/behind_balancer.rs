@@ -3,7 +3,7 @@
 use kv_client::{Client, Config};
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::WatchCreateRequest;
-use kv_tls::internals::{CertificateOptions, TestCa};
+use kv_tls::testing::{CertificateOptions, TestCa};
 use quorate_harness::{
     BalancerPorts, Cluster, DEADLINE, Launcher, Process, eventually, put, put_eventually,
     reserve_ports, start_balancer,

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use jiff::Timestamp;
-use kv_names::internals::{Name, StoredEntry, name_key};
+use kv_names::{Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{
     Execute, Finished, Outcome, System, client_command, eventually, http_client, put_request,

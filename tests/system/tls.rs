@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use kv_tls::internals::{CertificateOptions, TestCa};
+use kv_tls::testing::{CertificateOptions, TestCa};
 use quorate_harness::{
     BalancerPorts, Cluster, Execute, Launcher, Process, eventually, quorate_dir, reserve_ports,
     start_balancer,

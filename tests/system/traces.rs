@@ -13,10 +13,7 @@ use http_body_util::BodyExt;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
-use kv_tls::{
-    Protocols, ServerFiles, ServerTls,
-    internals::{AllowedCertificates, FlagNames},
-};
+use kv_tls::{AllowedCertificates, FlagNames, Protocols, ServerFiles, ServerTls};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };

@@ -12,7 +12,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, Uri, header};
-use kv_names::internals::Entry;
+use kv_names::Entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use crate::registry::{Registration, Registry, StoreError};
 use crate::request_metrics::RequestMetrics;
 use crate::shared_read::SharedRead;
 use crate::submission::Submission;
-use kv_names::internals::{Entry, Name, StoredEntry, check_scripts};
+use kv_names::{Entry, Name, StoredEntry, check_scripts};
 use kv_proto::internals::ErrorCode;
 use std::sync::Arc;
 use tokio::sync::Semaphore;

@@ -13,7 +13,7 @@ use crate::server::{BindError, DRAIN_TIMEOUT, Server};
 use futures::future::BoxFuture;
 use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Config, Instance, LoginArgs, LoginError, Tls};
-use kv_serve::internals::shutdown_deadline;
+use kv_serve::shutdown_deadline;
 use kv_tls::address::{Address, AddressError};
 use std::net::SocketAddr;
 use std::path::PathBuf;

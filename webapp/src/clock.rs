@@ -53,7 +53,7 @@ pub(crate) fn format_age(now: Timestamp, time: Timestamp) -> String {
 mod tests {
     use super::*;
     use jiff::SignedDuration;
-    use kv_names::internals::rfc3339;
+    use kv_names::rfc3339;
 
     #[test]
     fn age_is_formatted_in_the_largest_whole_unit() {

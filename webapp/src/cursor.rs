@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kv_names::internals::Position;
+use kv_names::Position;
 
 /// Identifies a page of the list. For clients, it is opaque text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, Uri};
 use jiff::Timestamp;
-use kv_names::internals::{Name, NameError, Position, StoredEntry, check_scripts, comparison_key};
+use kv_names::{Name, NameError, Position, StoredEntry, check_scripts, comparison_key};
 
 use crate::cursor::Cursor;
 use crate::submission::Submission;

@@ -90,4 +90,4 @@ pub use request_metrics::METRICS;
 pub use server::{BindError, Server};
 
 /// Prefix of the keys that hold one entry per name.
-pub const BY_NAME: &str = kv_names::internals::BY_NAME;
+pub const BY_NAME: &str = kv_names::BY_NAME;

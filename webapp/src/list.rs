@@ -14,7 +14,7 @@ use crate::cursor::Cursor;
 use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
 use kv_client::prefix_end;
-use kv_names::internals::{BY_NAME, BY_TIME, BY_TIME_ASC, Entry, Position, StoredEntry, name_key};
+use kv_names::{BY_NAME, BY_TIME, BY_TIME_ASC, Entry, Position, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;

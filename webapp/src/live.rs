@@ -21,7 +21,7 @@ use crate::registry::{Registry, primary_key_of_block};
 use axum::body::Bytes;
 use kv_client::internals::RangePages;
 use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
-use kv_names::internals::{BLOCKED, BY_NAME, Entry, StoredEntry};
+use kv_names::{BLOCKED, BY_NAME, Entry, StoredEntry};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
 use std::collections::{HashSet, VecDeque};
@@ -387,7 +387,7 @@ impl FeedState {
 mod tests {
     use super::*;
     use jiff::Timestamp;
-    use kv_names::internals::{Name, name_key};
+    use kv_names::{Name, name_key};
     use kv_proto::mvccpb::KeyValue;
     use proptest::prelude::*;
     use tokio::time::Instant;

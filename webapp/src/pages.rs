@@ -22,7 +22,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use http::{HeaderMap, StatusCode, Uri, header};
-use kv_names::internals::{Entry, Name, check_scripts, rfc3339};
+use kv_names::{Entry, Name, check_scripts, rfc3339};
 use kv_proto::origin;
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use crate::registry::StoreError;
 use crate::submission::Submission;
 use crate::urls::FormError;
 use http::StatusCode;
-use kv_names::internals::{Entry, Name, NameError};
+use kv_names::{Entry, Name, NameError};
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]

@@ -16,9 +16,7 @@
 
 use bytes::Bytes;
 use kv_client::{Client, Code, Error, prefix_end};
-use kv_names::internals::{
-    BLOCKED, BY_NAME, BadEntry, Entry, Name, StoredEntry, blocked_key, name_key,
-};
+use kv_names::{BLOCKED, BY_NAME, BadEntry, Entry, Name, StoredEntry, blocked_key, name_key};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;

@@ -12,7 +12,7 @@ use crate::list::LATEST_REVISION;
 use crate::registry::{Registry, StoreError, key_after};
 use bytes::Bytes;
 use kv_client::prefix_end;
-use kv_names::internals::{BY_NAME, Entry, Name, StoredEntry, name_key};
+use kv_names::{BY_NAME, Entry, Name, StoredEntry, name_key};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kv_proto::mvccpb::KeyValue;
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 //! ignore the query, whereas they would reject a hidden field.
 
 use crate::urls::parse_form;
-use kv_names::internals::Name;
+use kv_names::Name;
 
 /// One submission of the registration form, including all requests that retry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

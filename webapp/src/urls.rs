@@ -4,7 +4,7 @@
 //! Most form parsers replace invalid UTF-8 with U+FFFD. Here it is an error, because the stored
 //! name must be the one that was sent.
 
-use kv_names::internals::Name;
+use kv_names::Name;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything but RFC 3986's unreserved characters.

@@ -8,7 +8,7 @@ use std::{fs::File, io::BufWriter, path::Path};
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::etcd::Database;
-use kv_core::{Position, internals::Lineage};
+use kv_core::{Lineage, Position};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -70,7 +70,6 @@ impl BackupInfo {
     }
 
     /// Whether its object was there, with the right size, when it was listed.
-    #[doc(hidden)]
     pub fn is_present(&self) -> bool {
         self.defect.is_none()
     }
@@ -194,7 +193,6 @@ impl Archive {
     }
 
     /// Like [`Archive::put_backup`], for a cluster whose members have these peer URLs.
-    #[doc(hidden)]
     pub async fn put_backup_with_peers(
         &self,
         peer_urls: &[String],

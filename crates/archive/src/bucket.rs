@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use kv_process::internals::durable;
+use kv_process::durable;
 use object_store::{
     GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     PutPayload, path::Path,
@@ -76,11 +76,14 @@ pub struct Archive {
     pub(crate) identities: Identities,
 }
 
-/// Lets an archive use another store, such as that of a simulation. It keeps its path and its keys.
-pub fn replace_store(archive: &mut Archive, store: Arc<dyn ObjectStore>) {
-    archive.store = store;
-    archive.local_dir = None;
-    archive.has_brief_retries = false;
+impl Archive {
+    /// Lets an archive use another store, such as that of a simulation. It keeps its path and its
+    /// keys.
+    pub fn replace_store(&mut self, store: Arc<dyn ObjectStore>) {
+        self.store = store;
+        self.local_dir = None;
+        self.has_brief_retries = false;
+    }
 }
 
 impl fmt::Display for Archive {
@@ -165,7 +168,6 @@ impl Archive {
 
     /// Returns a handle that retries each request for 90 s after throttling or a transient error.
     /// `warn` receives the cause.
-    #[doc(hidden)]
     pub fn with_extended_retries(&self, warn: fn(&str)) -> Result<Archive, ArchiveError> {
         if !self.has_brief_retries {
             return Ok(self.clone());
@@ -271,7 +273,6 @@ impl Archive {
     }
 
     /// Bytes that it and its clones have downloaded.
-    #[doc(hidden)]
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes.load(Ordering::Relaxed)
     }

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use http::StatusCode;
 use kv_backup::BackupError;
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 
 // `is_transient` looks for these phrases in the message, because `ArchiveError::Store` is part of
 // a released API and cannot get another field.
@@ -68,7 +68,6 @@ pub enum ArchiveError {
 impl ArchiveError {
     /// Whether the object store or the network has failed, so that the same request may succeed
     /// later.
-    #[doc(hidden)]
     pub fn is_transient(&self) -> bool {
         let ArchiveError::Store(text) = self else {
             return false;

@@ -20,7 +20,7 @@
 //! are uploaded. Merging frees names again, but never that of the newest segment. So a late writer
 //! either gets a conflict, or creates an object that readers ignore because a merged one covers it.
 //!
-//! **Histories stay apart.** Each segment names its [`internals::WriterIdentity`]. A cluster
+//! **Histories stay apart.** Each segment names its [`WriterIdentity`]. A cluster
 //! continues only its own timeline, and deletes only those of its own history.
 //!
 //! **Verify before deleting.** A merged object is read back before its parts are deleted, and a
@@ -76,6 +76,8 @@ mod timeline;
 mod timeline_clock;
 mod timeline_selection;
 
+// `Cluster` is what a `Shipper` needs from the leader. `Shipped` is the outcome of one step.
+pub use audit::{AuditResult, Auditor};
 pub use backup::BackupInfo;
 pub use bucket::{Archive, is_archive_url, is_url};
 pub use digest::Digest;
@@ -84,33 +86,18 @@ pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
 pub use error::ArchiveError;
 pub use head::Head;
 pub use log::LogReader;
+pub use parent::ParentHistory;
+// Earlier timelines that a restore, recovery or rollback has abandoned, but that may also have
+// the point to restore. "Alternative" ones are those whose servers the new cluster has not
+// taken over.
+pub use practice_restore::{alternative_timelines, superseded_timelines};
 // A `Point` selects the state to restore, and `Restored` is that state.
-pub use restore::{Point, Progress, Restored};
+pub use restore::{Point, Progress, Restored, timeline_for};
 // The revision and time that a restore has reached or can reach.
 pub use restore_point::Reached;
-pub use segment::{Header, Segment};
-// `Cluster` is what a `Shipper` needs from the leader. `Shipped` is the outcome of one step.
-pub use shipper::{Cluster, Shipped, Shipper};
+pub use segment::{Header, Segment, WriterIdentity};
+pub use shipper::{Cluster, MISSING_ENCRYPTION_KEY, Shipped, Shipper};
 pub use spool::scratch_file;
-pub use successor::Successor;
+pub use successor::{Fence, Successor};
 pub use timeline::{Span, Timeline};
-
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::audit::{AuditResult, Auditor};
-    // Makes an archive use another object store, such as that of a simulation.
-    pub use crate::bucket::replace_store;
-    pub use crate::parent::ParentHistory;
-    // Earlier timelines that a restore, recovery or rollback has abandoned, but that may also have
-    // the point to restore. "Alternative" ones are those whose servers the new cluster has not
-    // taken over.
-    pub use crate::practice_restore::{alternative_timelines, superseded_timelines};
-    pub use crate::restore::timeline_for;
-    pub use crate::segment::WriterIdentity;
-    pub use crate::shipper::MISSING_ENCRYPTION_KEY;
-    pub use crate::successor::Fence;
-    pub use crate::timeline_selection::highest_revision;
-    // The timeline that becomes the default for restores once it has a full backup.
-    pub use crate::timeline_selection::upcoming_timeline;
-}
+pub use timeline_selection::{highest_revision, upcoming_timeline};

@@ -183,7 +183,6 @@ impl Archive {
 
     /// Like [`Archive::merge`], but skips the segments before the number `intact_from`. If it finds
     /// damage, it advances `intact_from` past it, so that the next call can merge the rest.
-    #[doc(hidden)]
     pub async fn merge_from(
         &self,
         timeline: u32,

@@ -4,7 +4,7 @@
 
 use std::{fs, io, path::Path};
 
-use kv_core::internals::Lineage;
+use kv_core::Lineage;
 use kv_process::private;
 use serde::{Deserialize, Serialize};
 

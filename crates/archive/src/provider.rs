@@ -145,7 +145,7 @@ fn with_ca_bundle(options: ClientOptions) -> Result<ClientOptions, ArchiveError>
         return Ok(options);
     };
     // An environment file may leave spaces and quotes around a value.
-    with_certificates_from_file(options, kv_input::internals::trim_and_unquote(&file))
+    with_certificates_from_file(options, kv_input::trim_and_unquote(&file))
 }
 
 fn with_certificates_from_file(

@@ -8,7 +8,7 @@ mod timeline_gap;
 use std::{fs::File, io::Write, path::Path};
 
 use kv_backup::etcd::{self, Database};
-use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals::Lineage};
+use kv_core::{Authorship, Lineage, Position, Record, Revision, SharedMetadata};
 
 use self::timeline_gap::TimelineGap;
 use crate::{
@@ -397,7 +397,6 @@ impl Restored {
 
     /// The history that a cluster continues if it is restored from this state. `issued_revision` is
     /// the highest revision in the archive.
-    #[doc(hidden)]
     pub fn parent(&self, issued_revision: i64) -> ParentHistory {
         ParentHistory {
             lineage: self.lineage.clone(),
@@ -456,13 +455,7 @@ impl Restored {
         let mut write_result = Ok(());
         etcd::write_with_authors(
             &state,
-            || {
-                kv_backup::internals::records_ending_at(
-                    self.reached.revision,
-                    state.compacted,
-                    self.records(),
-                )
-            },
+            || kv_backup::records_ending_at(self.reached.revision, state.compacted, self.records()),
             || self.authors(),
             &mut |chunk, remaining_bytes| {
                 done_bytes += chunk.len() as u64;

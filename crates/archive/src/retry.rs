@@ -10,7 +10,7 @@ use std::{
 };
 
 use http::StatusCode;
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
     client::{

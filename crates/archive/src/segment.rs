@@ -9,11 +9,8 @@
 //! Archives keep this encoding and that of `kv_core::Changes`, so neither may change.
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_backup::internals::LogEnd;
-use kv_core::{
-    Changes, Position, Source,
-    internals::{ClockSteps, Lineage},
-};
+use kv_backup::LogEnd;
+use kv_core::{Changes, ClockSteps, Lineage, Position, Source};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Archive, ArchiveError, bucket::WHOLE_ARCHIVE};
@@ -78,7 +75,6 @@ pub struct WriterIdentity {
 
 impl Header {
     /// The history of the cluster that wrote the segment, if known.
-    #[doc(hidden)]
     pub fn lineage(&self) -> Option<&Lineage> {
         self.writer.as_ref().map(|writer| &writer.lineage)
     }

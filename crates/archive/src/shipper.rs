@@ -3,11 +3,8 @@
 //! An incarnation is a random number that tells clusters with the same ID apart. Only a standby has
 //! a `source`.
 
-use kv_backup::internals::LogTerms;
-use kv_core::{
-    Changes, Position, State,
-    internals::{Epoch, Evidence, revision_times},
-};
+use kv_backup::LogTerms;
+use kv_core::{Changes, Epoch, Evidence, Position, State};
 
 use crate::{
     Archive, ArchiveError, Head, Header, Segment, Timeline,
@@ -38,20 +35,17 @@ pub trait Cluster: Sync {
 
     /// The cluster's identity, once it has one. The identity is at least as recent as all changes
     /// returned so far.
-    #[doc(hidden)]
     fn writer(&self) -> Option<WriterIdentity> {
         None
     }
 
     /// The Raft terms of the applied log, which includes all changes returned so far; `None` if
     /// they are unknown.
-    #[doc(hidden)]
     fn terms(&self) -> Option<LogTerms> {
         None
     }
 
     /// Whether it may add plain objects to an encrypted archive.
-    #[doc(hidden)]
     fn may_stop_encrypting(&self) -> bool {
         true
     }
@@ -77,7 +71,6 @@ pub enum Shipped {
     Nothing,
     /// The cluster lacks changes that it has uploaded, so all its disks were reset to older copies.
     /// It needs a new lineage, which agrees with the old one at least up to this revision.
-    #[doc(hidden)]
     RolledBack(i64),
 }
 
@@ -131,14 +124,12 @@ impl Shipper {
     }
 
     /// Makes the next step look for the newest segment again.
-    #[doc(hidden)]
     pub fn forget_head(&mut self) {
         self.head = None;
     }
 
     /// Notes that a timeline exists. The next segment records its number, which tells a restore
     /// that this cluster kept running after that timeline began.
-    #[doc(hidden)]
     pub fn observe_timeline(&mut self, number: u32) {
         self.newest_timeline = self.newest_timeline.max(number);
     }
@@ -188,7 +179,6 @@ impl Shipper {
 
     /// Uploads all remaining changes, if the cluster has a timeline. That needs no leader, so a
     /// node can call it while it shuts down.
-    #[doc(hidden)]
     pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
         while self.head.is_some()
             || self.attach_to_timeline(cluster).await? == Continuity::Continues
@@ -445,7 +435,7 @@ impl Shipper {
         let mut clock = previous_header
             .map(|previous_header| previous_header.clock.clone())
             .unwrap_or_default();
-        for stamp in revision_times(changes) {
+        for stamp in changes.revision_times() {
             clock.observe(stamp);
         }
 

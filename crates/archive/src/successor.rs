@@ -4,7 +4,7 @@
 //! A cluster's `Source` names the cluster that it follows or that has fenced it; a primary has
 //! none. A `PrimaryTerm` is the period in which one cluster is the primary, not a Raft term.
 
-use kv_core::{Source, internals::PrimaryTerm};
+use kv_core::{PrimaryTerm, Source};
 use serde::{Deserialize, Serialize};
 
 use crate::{Archive, ArchiveError};
@@ -111,7 +111,6 @@ impl Archive {
     }
 
     /// Like [`Archive::successor`], but also returns the primary term that the fence applies to.
-    #[doc(hidden)]
     pub async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
         let name = successor_object_name(timeline);
         let Some(json) = self.get(&name).await? else {
@@ -144,7 +143,6 @@ impl Archive {
     }
 
     /// Like [`Archive::set_successor`], but can limit the fence to one primary term.
-    #[doc(hidden)]
     pub async fn set_fence(&self, timeline: u32, fence: Option<Fence>) -> Result<(), ArchiveError> {
         match fence {
             Some(fence) => {

@@ -4,7 +4,7 @@
 //! `span` of a backup or a segment is the first segment from which no change is missing. `Reached`
 //! is a revision with its time.
 
-use kv_core::internals::Lineage;
+use kv_core::Lineage;
 
 use crate::{
     Archive, ArchiveError, BackupInfo, Header, Reached, Segment, Successor,
@@ -84,7 +84,6 @@ impl Timeline {
     }
 
     /// The timeline's history, unless release 0.1.2 wrote to it last.
-    #[doc(hidden)]
     pub fn lineage(&self) -> Option<&Lineage> {
         match &self.head {
             Some(head) => head.lineage(),
@@ -93,14 +92,12 @@ impl Timeline {
     }
 
     /// The competing timelines: only an operator can choose between them and this one.
-    #[doc(hidden)]
     pub fn conflicts(&self) -> &[u32] {
         &self.conflicts
     }
 
     /// The index of the first backup from which no object is known to be missing, or the number of
     /// backups if there is none.
-    #[doc(hidden)]
     pub fn first_intact_backup_index(&self) -> usize {
         self.backups
             .iter()
@@ -112,7 +109,6 @@ impl Timeline {
 
     /// Whether all of its problems are missing objects, and a later full backup makes the newest
     /// point restorable despite them.
-    #[doc(hidden)]
     pub fn has_backup_after_damage(&self) -> bool {
         let missing_range = self
             .backups
@@ -134,7 +130,6 @@ impl Timeline {
 
     /// Whether its newest segments are known to be missing, because its last full backup names one
     /// that it no longer has.
-    #[doc(hidden)]
     pub fn has_lost_newest_segments(&self) -> bool {
         let last_sequence = self.objects.last().map(|object| object.last);
         last_sequence < self.backups.last().map(|backup| backup.after)
@@ -155,7 +150,6 @@ impl Timeline {
 
 impl Archive {
     /// The numbers of the timelines, in order.
-    #[doc(hidden)]
     pub async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
         let prefixes = self.list_prefixes().await?;
         // The directory of a timeline is named by its number, padded to four digits.

@@ -4,10 +4,7 @@
 
 use std::time::SystemTime;
 
-use kv_core::{
-    Authorship, Changes,
-    internals::{ClockSteps, RevisionTime, adjust_times},
-};
+use kv_core::{Authorship, Changes, ClockSteps, RevisionTime};
 use kv_process::time;
 
 use crate::{ArchiveError, Timeline};
@@ -62,9 +59,7 @@ impl TimelineClock {
         }
 
         let mut original_authors = changes.authors.clone();
-        adjust_times(changes, |revision_time| {
-            self.corrected_time_ms(revision_time)
-        });
+        changes.adjust_times(|revision_time| self.corrected_time_ms(revision_time));
         let is_past_limit = changes.end_at(revision, unix_ms);
 
         let excluded_authors = original_authors.split_off(changes.authors.len());

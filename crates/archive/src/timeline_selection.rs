@@ -9,10 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::{
-    Source,
-    internals::{Epoch, Lineage},
-};
+use kv_core::{Epoch, Lineage, Source};
 
 use crate::{Archive, ArchiveError, Successor, Timeline};
 
@@ -40,7 +37,6 @@ impl Archive {
 
     /// Marks the timelines that a forced promotion of this cluster was meant to replace. Without a
     /// `lineage`, the epoch of the cluster's `revision` alone decides.
-    #[doc(hidden)]
     pub async fn mark_ancestors_replaced(
         &self,
         cluster_id: u64,

@@ -23,24 +23,18 @@ mod terms;
 
 pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
+// The name of the backup that a restore leaves in a data directory for the node to load.
+pub use etcd::{
+    origin::BackupOrigin,
+    write::{records_ending_at, write_with_origin},
+};
 // An initial member of the cluster that starts from a backup.
 pub use initial_member::Founder;
-// The name of the backup that a restore leaves in a data directory for the node to load.
-pub use pending_restore::RESTORE_FILE;
-
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::etcd::{
-        origin::BackupOrigin,
-        write::{records_ending_at, write_with_origin},
-    };
-    pub use crate::pending_restore::{BeginRestoreError, PendingRestore};
-    pub use crate::revision_change::RevisionChange;
-    // Whether a newer backup is complete, and its cluster had all the writes in an older one.
-    pub use crate::supersede::supersedes;
-    pub use crate::terms::{LogEnd, LogTerms, Term};
-}
+pub use pending_restore::{BeginRestoreError, PendingRestore, RESTORE_FILE};
+pub use revision_change::RevisionChange;
+// Whether a newer backup is complete, and its cluster had all the writes in an older one.
+pub use supersede::supersedes;
+pub use terms::{LogEnd, LogTerms, Term};
 
 use std::{
     fs::File,

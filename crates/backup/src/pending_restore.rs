@@ -11,7 +11,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use kv_process::internals::durable::sync_dir;
+use kv_process::durable::sync_dir;
 
 /// The name of the backup file in a data directory that is to be restored from it.
 pub const RESTORE_FILE: &str = "restore.quorate";

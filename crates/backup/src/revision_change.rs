@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use kv_core::internals::RevisionSkip;
+use kv_core::RevisionSkip;
 use serde::{Deserialize, Serialize};
 
 use crate::Changes;

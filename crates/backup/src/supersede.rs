@@ -6,7 +6,7 @@
 
 use std::fs::File;
 
-use kv_core::internals::Evidence;
+use kv_core::Evidence;
 
 use crate::{
     error::BackupError,

@@ -7,7 +7,7 @@
 //! `Evidence` says whether a comparison confirms or contradicts that two logs belong to the same
 //! lineage.
 
-use kv_core::internals::Evidence;
+use kv_core::Evidence;
 use serde::{Deserialize, Serialize};
 
 /// A term that has entries in a log.

@@ -172,7 +172,7 @@ fn recheck_history(dir: &Path) -> anyhow::Result<Conclusion> {
     let outside_writes =
         report::read_if_present(dir, report::OUTSIDE_WRITES_FILE)?.unwrap_or_default();
     let mut history_report =
-        quorate_checkers::internals::check(&history, &settings, &outside_writes);
+        quorate_checkers::check_with_outside_writes(&history, &settings, &outside_writes);
 
     match report::read_if_present::<SiteHistory>(dir, report::VISITORS_FILE)? {
         Some(site) => {
@@ -258,7 +258,7 @@ async fn run_scenario(
         ..checker_settings(&run.faults, has_other_writers)
     };
     let history_report =
-        quorate_checkers::internals::check(&history, &settings, &run.outside_writes);
+        quorate_checkers::check_with_outside_writes(&history, &settings, &run.outside_writes);
     let mut harness_checks = run.site.as_ref().map(visitors::check).unwrap_or_default();
     harness_checks.extend(run.checks);
     harness_checks.push(check_load_coverage(&run.faults, &history, run.interrupted));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures::future::join_all;
 use kv_client::internals::{ClusterReport, cluster_report};
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use quorate_checkers::Check;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

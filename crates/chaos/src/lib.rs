@@ -34,30 +34,8 @@ mod upgrade;
 mod visitors;
 mod workload;
 
-/// For the `quorate` binary. Not a public API.
-#[doc(hidden)]
-pub mod internals {
-    use tokio::sync::watch;
-
-    // Guests are the nodes that a run has added to a user's cluster.
-    pub use crate::cluster::guest_list::remove_leftover_guests;
-    pub use crate::help::with_fault_help;
-    // Interference by another client, which makes the recorded history inconclusive.
-    pub use crate::proof::disturbance::Disturbance;
-    use crate::proof::{Proof, run_rounds};
-
-    /// Runs the demo's continuous consistency check: puts load on a cluster in rounds, and checks
-    /// what its clients observe. `nodes` has the name and client URL of each node, and `results`
-    /// receives the totals so far. Unlike [`crate::proof::prove`], it also sends the reason to
-    /// `interference` whenever a round is skipped because another client interfered.
-    ///
-    /// # Errors
-    /// If a client cannot be created.
-    pub async fn prove(
-        nodes: watch::Receiver<Vec<(String, String)>>,
-        results: &watch::Sender<Proof>,
-        interference: &watch::Sender<Option<Disturbance>>,
-    ) -> anyhow::Result<()> {
-        run_rounds(nodes, results, interference).await
-    }
-}
+// Guests are the nodes that a run has added to a user's cluster.
+pub use cluster::guest_list::remove_leftover_guests;
+pub use help::with_fault_help;
+// Interference by another client, which makes the recorded history inconclusive.
+pub use proof::disturbance::Disturbance;

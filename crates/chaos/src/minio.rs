@@ -4,10 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use kv_process::{
-    child::{Program, Restartable, Signal},
-    internals::KILL_WITH_PARENT_PREFIX,
-};
+use kv_process::child::{KILL_WITH_PARENT_PREFIX, Program, Restartable, Signal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use kv_client::WatchItem;
 use kv_process::errln;
 use kv_proto::etcdserverpb::WatchCreateRequest;
-use quorate_checkers::internals::OutsideWrites;
+use quorate_checkers::OutsideWrites;
 use tokio::sync::watch;
 
 use crate::cluster::{Endpoint, retry};

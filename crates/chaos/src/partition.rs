@@ -1,6 +1,6 @@
 //! Network partitions.
 
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};

@@ -8,8 +8,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use kv_process::{errln, outln};
-use quorate_checkers::Check;
-use quorate_checkers::internals::OutsideWrites;
+use quorate_checkers::{Check, OutsideWrites};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 

@@ -6,9 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::history::{
-    KeyValue, Keys, Op, OpReply, Record, Reply, Request, Test as RecordedCondition,
-};
+use crate::history::{KeyValue, Keys, Op, OpReply, Record, RecordedCondition, Reply, Request};
 
 /// A KV operation as a transaction. It executes `then` if each key in `compares` meets its
 /// condition, and `otherwise` if not.

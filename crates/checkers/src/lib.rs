@@ -8,8 +8,6 @@ mod call;
 mod coverage;
 mod hashes;
 pub mod history;
-#[doc(hidden)]
-pub mod internals;
 mod key_index;
 mod lease_lifetime;
 mod leases;
@@ -27,20 +25,27 @@ mod watch_session;
 pub mod wire;
 
 use key_index::KeyIndex;
-use outside_writes::OutsideWrites;
 use revisions::RevisionTimes;
 
 // An `Answer` is a whole response: its revision, and a `Reply` with the content.
 pub use history::{Answer, Outcome, Record, Reply, Request};
+pub use outside_writes::OutsideWrites;
+pub use read_your_writes::BALANCER_ENDPOINT;
 pub use report::{Check, Report, Verdict};
 pub use settings::{Fault, Settings};
 
 /// Runs every checker that applies to the history.
 pub fn check(history: &[Record], settings: &Settings) -> Report {
-    run_checkers(history, settings, &OutsideWrites::default())
+    check_with_outside_writes(history, settings, &OutsideWrites::default())
 }
 
-fn run_checkers(history: &[Record], settings: &Settings, outside_writes: &OutsideWrites) -> Report {
+/// Like [`check`]. `outside_writes` lists the revisions created by clients that the history does
+/// not record, and so limits which unexplained revisions the checkers may attribute to them.
+pub fn check_with_outside_writes(
+    history: &[Record],
+    settings: &Settings,
+    outside_writes: &OutsideWrites,
+) -> Report {
     let count_outcomes = |predicate: fn(&Outcome) -> bool| {
         history
             .iter()

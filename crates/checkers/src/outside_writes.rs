@@ -69,7 +69,7 @@ mod tests {
                 revisions: revisions.into_iter().collect(),
             };
 
-            let report = crate::internals::check(
+            let report = crate::check_with_outside_writes(
                 &[put_at_revision(2), put_at_revision(5)],
                 &settings,
                 &outside,

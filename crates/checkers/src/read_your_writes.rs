@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Check, Outcome, Record, Request, Verdict, history::ANY as ANY_ENDPOINT};
+use crate::{Check, Outcome, Record, Request, Verdict, history::ANY_ENDPOINT};
 
 /// The endpoint of a client that connects through the balancer, and can therefore reach any node.
 pub const BALANCER_ENDPOINT: &str = "the balancer";

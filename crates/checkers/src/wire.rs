@@ -10,11 +10,11 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb;
 
-use crate::history::{Compare, KeyValue, Keys, Op, OpReply, Test as RecordedCondition, Txn};
+use crate::history::{Compare, KeyValue, Keys, Op, OpReply, RecordedCondition, Txn};
 
 /// A read at `revision`, or of the current state if that is 0.
 pub fn range(keys: &Keys, serializable: bool, revision: u64) -> RangeRequest {
-    let (key, range_end) = span(keys);
+    let (key, range_end) = key_and_range_end(keys);
     RangeRequest {
         key: key.into(),
         range_end: range_end.into(),
@@ -36,7 +36,7 @@ pub fn put(key: &str, value: &str, lease: Option<i64>) -> PutRequest {
 
 /// A deletion of keys.
 pub fn delete(keys: &Keys) -> DeleteRangeRequest {
-    let (key, range_end) = span(keys);
+    let (key, range_end) = key_and_range_end(keys);
     DeleteRangeRequest {
         key: key.into(),
         range_end: range_end.into(),
@@ -142,7 +142,7 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// The `key` and `range_end` fields with which an etcd request selects `keys`.
-pub fn span(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
+pub fn key_and_range_end(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
     match keys {
         Keys::Key(key) => (key.clone().into_bytes(), Vec::new()),
         // In etcd this means all keys.

@@ -10,8 +10,8 @@ use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, affects_quota_role};
 use crate::txn::{self, TxnBranch};
 use crate::write::{CommandWriter, WriteError};
 use crate::{
-    AuthCommand, AuthError, Caller, Command, Compact, Effects, Error, LeaseRevoke, MetadataEntry,
-    MetadataKey, Outcome, Request, Response, State, Txn, Values,
+    AccessRequest, AuthCommand, AuthError, Caller, Command, Compact, Effects, Error, LeaseRevoke,
+    MetadataEntry, MetadataKey, Outcome, Response, State, Txn, Values,
 };
 
 /// Whether prefix quotas apply to a command. The mode is stored in the command's log entry, so that
@@ -70,7 +70,7 @@ impl State {
     ) -> Result<Outcome, V::Error> {
         let (caller, command) = with_caller.split();
         let admission = self
-            .authorize(caller, Request::Command(command))
+            .authorize(caller, AccessRequest::Command(command))
             .and_then(|()| self.alarms.check(command))
             .and_then(|()| self.check_standby(command));
         if let Err(error) = admission {
@@ -130,7 +130,7 @@ impl State {
         })
     }
 
-    /// Applies a [`crate::internals::LogCommand::RevokeLeases`]. A lease is not revoked if one of
+    /// Applies a [`crate::LogCommand::RevokeLeases`]. A lease is not revoked if one of
     /// its keys was written after `max_key_revision`. With `None`, only leases without keys are
     /// revoked.
     pub(crate) fn apply_revocation<V: Values>(
@@ -145,7 +145,7 @@ impl State {
         // a single lease, so the checks use a placeholder `LeaseRevoke`.
         let placeholder = Command::LeaseRevoke(LeaseRevoke::default());
         let result = self
-            .authorize(caller, Request::Admin)
+            .authorize(caller, AccessRequest::Admin)
             .and_then(|()| self.alarms.check(&placeholder))
             .and_then(|()| self.check_standby(&placeholder))
             .map(|()| self.revoke_leases(values, ids, max_key_revision, effects));
@@ -197,7 +197,7 @@ impl State {
     ///
     /// # Errors
     /// If the caller lacks permission.
-    pub fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<(), Error> {
+    pub fn authorize(&self, caller: &Caller, request: AccessRequest<'_>) -> Result<(), Error> {
         // Some requests for a lease need permission for every key that is attached to it.
         Ok(self
             .auth

@@ -287,31 +287,32 @@ impl Changes {
     }
 }
 
-/// The known timestamps in `changes`, ordered by revision. A change of leases, users or roles has
-/// no revision of its own, so its timestamp is listed under the next revision.
-pub fn revision_times(changes: &Changes) -> Vec<RevisionTime> {
-    let steps = changes.metadata.iter().filter(|step| step.unix_ms != 0);
-    let mut times: Vec<RevisionTime> = steps
-        .map(|step| (step.at.revision.saturating_add(1), step.unix_ms))
-        .collect();
-    times.extend(
-        changes
-            .authors
-            .iter()
-            .map(|authorship| (authorship.revision, authorship.unix_ms)),
-    );
+impl Changes {
+    /// The known timestamps in `changes`, ordered by revision. A change of leases, users or roles
+    /// has no revision of its own, so its timestamp is listed under the next revision.
+    pub fn revision_times(&self) -> Vec<RevisionTime> {
+        let steps = self.metadata.iter().filter(|step| step.unix_ms != 0);
+        let mut times: Vec<RevisionTime> = steps
+            .map(|step| (step.at.revision.saturating_add(1), step.unix_ms))
+            .collect();
+        times.extend(
+            self.authors
+                .iter()
+                .map(|authorship| (authorship.revision, authorship.unix_ms)),
+        );
 
-    times.sort_by_key(|(revision, _)| *revision);
-    times
-}
-
-/// Replaces each of the [`revision_times`] with the result of `adjust`.
-pub fn adjust_times(changes: &mut Changes, adjust: impl Fn(RevisionTime) -> u64) {
-    for step in changes.metadata.iter_mut().filter(|step| step.unix_ms != 0) {
-        step.unix_ms = adjust((step.at.revision.saturating_add(1), step.unix_ms));
+        times.sort_by_key(|(revision, _)| *revision);
+        times
     }
-    for authorship in &mut changes.authors {
-        authorship.unix_ms = adjust((authorship.revision, authorship.unix_ms));
+
+    /// Replaces each of the [`Changes::revision_times`] with the result of `adjust`.
+    pub fn adjust_times(&mut self, adjust: impl Fn(RevisionTime) -> u64) {
+        for step in self.metadata.iter_mut().filter(|step| step.unix_ms != 0) {
+            step.unix_ms = adjust((step.at.revision.saturating_add(1), step.unix_ms));
+        }
+        for authorship in &mut self.authors {
+            authorship.unix_ms = adjust((authorship.revision, authorship.unix_ms));
+        }
     }
 }
 

@@ -116,92 +116,63 @@ pub use author::{Attribution, Author, Authorship, Origin};
 // `Parts` splits its records into batches. `SharedMetadata` is the leases, users and roles, and a
 // `MetadataStep` is what one log entry did to them.
 pub use changes::{Changes, MetadataStep, Parts, Position, SharedMetadata};
+// A `ClockStep` records that a clock has gone back.
+pub use clock_steps::{ClockStep, ClockSteps, RevisionTime};
 pub use command::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget,
     DeleteRange, LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Op, Put, Range, SortOrder,
     SortTarget, Txn,
 };
+pub use derived_leases::{raise_requested_ttls, requests_ttl, ttl_request};
 pub use effects::Effects;
+pub use ended_leases::EndedLeases;
 pub use error::Error;
-pub use index_scan::KeyWrite;
+pub use implicit_lease::{derived_ttl_s, implicit_lease_id, is_implicit_lease};
+pub use index_scan::{KeyWrite, KeyWrites, ValueLocation};
 pub use key_range::{KeyRange, prefix_end};
 pub use keys_only::KeyLookup;
+// A revision that is too large for one log entry, in the form in which a standby applies it.
+pub use large_revision::LargeRevision;
+pub use lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants, WriteCounts};
+pub use lease_queries::LeaseUsage;
+pub use lease_table::LeaseSummary;
 // A `Level` lists one level of a hierarchy of keys, like a directory.
 pub use level::{Level, LevelEntry, LevelRequest};
+// `Evidence` tells whether two clusters have the same lineage. A `Fork` is where a lineage
+// diverged from another, and a `PrimaryTerm` the time during which one cluster is primary.
+pub use lineage::{Evidence, Fork, Lineage, PrimaryTerm};
+// An `Amendment` replaces the cluster configuration together with applying a command.
+pub use log_command::{Amendment, LogCommand};
 // A `LeaseTerm` is the TTL and expiry of a lease, not a Raft term.
 pub use metadata::{
     LeaseTerm, METADATA_BYTES_MAX, MetadataChange, MetadataEntry, MetadataKey, UnreadableMetadata,
 };
 pub use nesting::NESTING_MAX;
-pub use permissions::{LeaseKeys, Request};
+pub use permissions::{AccessRequest, LeaseKeys};
 pub use plan::Plan;
+pub use quota::{
+    ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError,
+    QuotaStatus, QuotaViolation, affects_quota_role,
+};
 // A `RecordHead` is a record without its value.
 pub use record::{KeyValue, Record, RecordHead, Revision};
 pub use response::{Outcome, RangeResult, Response};
 pub use restore::Restorer;
 pub use restore_error::RestoreError;
+// How a restored cluster avoids revisions that were issued before.
+pub use revision_skip::{RevisionSkip, SkipTarget};
+// `Role` is a cluster's state in a failover. Each forced promotion begins a later `Epoch`.
+pub use role::{Epoch, Promotion, Role};
 // A saved slice of the key index, from which a `Restorer` rebuilds it.
 pub use saved_keys::{SavedKeys, SavedKeysError};
+pub use selector::{KeySelector, shortest_separator};
 // `Copied` is a batch of data for a standby, and `ERA_REVISIONS` the length of an epoch.
 pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
 // The result of one step of a sweep.
 pub use sweep::Swept;
+pub use unswept::UnsweptWrite;
+pub use usage::{KeyUsage, WRITE_OVERHEAD_BYTES};
+pub use usage_queries::KeySize;
 pub use validate::Limits;
 pub use values::Values;
-
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::changes::{adjust_times, revision_times};
-    // A `ClockStep` records that a clock has gone back.
-    pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
-    pub use crate::derived_leases::{raise_requested_ttls, requests_ttl, ttl_request};
-    pub use crate::ended_leases::EndedLeases;
-    pub use crate::implicit_lease::{derived_ttl_s, implicit_lease_id, is_implicit_lease};
-    pub use crate::index_scan::{KeyWrites, ValueLocation};
-    // A revision that is too large for one log entry, in the form in which a standby applies it.
-    pub use crate::large_revision::LargeRevision;
-    pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants, WriteCounts};
-    pub use crate::lease_queries::{
-        LeaseUsage, has_implicit_leases, lease_grants, lease_of_key, lease_usage, leases_from,
-        quota_memory_bytes,
-    };
-    pub use crate::lease_table::LeaseSummary;
-    // `Evidence` tells whether two clusters have the same lineage. A `Fork` is where a lineage
-    // diverged from another, and a `PrimaryTerm` the time during which one cluster is primary.
-    pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
-    // An `Amendment` replaces the cluster configuration together with applying a command.
-    pub use crate::log_command::{Amendment, LogCommand};
-    pub use crate::quota::{
-        ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange,
-        QuotaChangeError, QuotaStatus, QuotaViolation, affects_quota_role,
-    };
-    // How a restored cluster avoids revisions that were issued before.
-    pub use crate::revision_skip::{RevisionSkip, SkipTarget};
-    // `Role` is a cluster's state in a failover. Each forced promotion begins a later `Epoch`.
-    pub use crate::role::{Epoch, Promotion, Role, role};
-    pub use crate::selector::{KeySelector, shortest_separator};
-    pub use crate::unswept::UnsweptWrite;
-    pub use crate::usage::{KeyUsage, WRITE_OVERHEAD_BYTES};
-    pub use crate::usage_queries::{
-        KeySize, check_quota_change, has_quotas, prefix_bytes_after_compaction, prefix_usage,
-        quota_statuses, quota_violation, rejected_write_bytes, visit_key_sizes,
-    };
-
-    // Descriptive names for released items, whose own names cannot change.
-    pub use crate::{permissions::Request as AccessRequest, response::Response as CommandResponse};
-
-    /// Whether the secret that signs tokens may have been derived from an imported backup.
-    ///
-    /// Every import invalidates older tokens by raising [`crate::Settings::valid_from`] above 0. So
-    /// does disabling authentication, and the two cannot be told apart later.
-    pub fn may_have_imported_secret(auth: &crate::Auth) -> bool {
-        auth.is_enabled() && auth.valid_from() > 0
-    }
-
-    /// An estimate of the memory that the keys, their unswept writes and the leases take.
-    pub fn memory_bytes(state: &crate::State) -> u64 {
-        state.index.memory_bytes() + state.leases.memory_bytes()
-    }
-}

@@ -8,7 +8,7 @@ use crate::{Auth, AuthError, Caller, Command, DeleteRange, KeyRange, Op, Put, Tx
 
 /// A request, as far as permissions depend on it.
 #[derive(Clone, Copy, Debug)]
-pub enum Request<'a> {
+pub enum AccessRequest<'a> {
     /// A command for the log.
     Command(&'a Command),
     /// A read-only transaction.
@@ -53,7 +53,7 @@ impl Auth {
     pub fn check(
         &self,
         caller: &Caller,
-        request: Request<'_>,
+        request: AccessRequest<'_>,
         leases: &impl LeaseKeys,
     ) -> Result<(), AuthError> {
         self.check_with_lease_coverage(caller, request, |lease, permitted| {
@@ -68,7 +68,7 @@ impl Auth {
     pub(crate) fn check_with_lease_coverage(
         &self,
         caller: &Caller,
-        request: Request<'_>,
+        request: AccessRequest<'_>,
         covers_lease: impl Fn(i64, &RangeSet) -> bool,
     ) -> Result<(), AuthError> {
         if !self.is_enabled() {
@@ -90,8 +90,8 @@ impl Auth {
 
         let is_allowed = access.is_root
             || match request {
-                Request::UserGet(requested) => requested == name,
-                Request::RoleGet(requested) => user.roles.contains(requested),
+                AccessRequest::UserGet(requested) => requested == name,
+                AccessRequest::RoleGet(requested) => user.roles.contains(requested),
                 request => {
                     let checker = PermissionChecker {
                         access,
@@ -119,15 +119,15 @@ struct PermissionChecker<'a, L> {
 }
 
 impl<L: Fn(i64, &RangeSet) -> bool> PermissionChecker<'_, L> {
-    fn allows_request(&self, request: Request<'_>) -> bool {
+    fn allows_request(&self, request: AccessRequest<'_>) -> bool {
         match request {
-            Request::Command(command) => self.allows_command(command),
-            Request::Txn(txn) => self.allows_txn(txn),
-            Request::Read(keys) => self.access.read.covers(keys),
-            Request::LeaseRenew(lease) => self.can_write_lease_keys(lease),
-            Request::LeaseKeys(lease) => self.can_read_lease_keys(lease),
-            Request::User => true,
-            Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => false,
+            AccessRequest::Command(command) => self.allows_command(command),
+            AccessRequest::Txn(txn) => self.allows_txn(txn),
+            AccessRequest::Read(keys) => self.access.read.covers(keys),
+            AccessRequest::LeaseRenew(lease) => self.can_write_lease_keys(lease),
+            AccessRequest::LeaseKeys(lease) => self.can_read_lease_keys(lease),
+            AccessRequest::User => true,
+            AccessRequest::Admin | AccessRequest::UserGet(_) | AccessRequest::RoleGet(_) => false,
         }
     }
 

@@ -176,9 +176,11 @@ impl Promotion {
     }
 }
 
-/// The role of the cluster that has this state.
-pub fn role(state: &State) -> Role {
-    Role::from_source(state.source().copied(), state.revision())
+impl State {
+    /// The role of the cluster that has this state.
+    pub fn role(&self) -> Role {
+        Role::from_source(self.source().copied(), self.revision())
+    }
 }
 
 #[cfg(test)]

@@ -12,10 +12,7 @@
 )]
 
 use bytes::Bytes;
-use kv_core::{
-    Command, DeleteRange, Effects, KeyValue, LeaseGrant, Put, Revision, State, Values,
-    internals::memory_bytes,
-};
+use kv_core::{Command, DeleteRange, Effects, KeyValue, LeaseGrant, Put, Revision, State, Values};
 
 /// Each workload runs until the estimated memory of its state reaches this size.
 const TARGET_ESTIMATE_BYTES: u64 = 6 << 20;
@@ -115,7 +112,7 @@ fn fill_state(workload: Workload) -> (State, u64) {
     let mut commands = vec![grant(SHARED_LEASE)];
     let mut items = 1;
 
-    while memory_bytes(&state) < TARGET_ESTIMATE_BYTES {
+    while state.memory_bytes() < TARGET_ESTIMATE_BYTES {
         for command in &commands {
             let outcome = state.apply(&NoValues, command, &mut Effects::default());
             outcome.unwrap().result.unwrap();

@@ -16,13 +16,6 @@ use std::{
 use encoding::{BYTE_ORDER_MARK, Encoding};
 pub use lines::LineDecoder;
 
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    // A descriptive name for a released item, whose own name cannot change.
-    pub use crate::clean as trim_and_unquote;
-}
-
 /// Reads a file, which may also be a pipe or a device.
 ///
 /// # Errors
@@ -92,7 +85,7 @@ const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 /// Strips the spaces, line ends and quotes around a value, and a `#` comment after the quotes.
 /// Unlike a shell, `docker --env-file`, for example, leaves all of these in the value.
 #[must_use]
-pub fn clean(value: &str) -> &str {
+pub fn trim_and_unquote(value: &str) -> &str {
     // Byte order marks and zero-width spaces are invisible, too.
     let text = value
         .trim_matches(|c: char| c.is_whitespace() || matches!(c, BYTE_ORDER_MARK | '\u{200b}'));
@@ -103,7 +96,7 @@ pub fn clean(value: &str) -> &str {
         {
             let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
             if after.is_empty() || is_comment {
-                return clean(inside);
+                return trim_and_unquote(inside);
             }
         }
     }

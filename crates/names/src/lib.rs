@@ -6,13 +6,7 @@ mod keys;
 mod name;
 mod scripts;
 
-/// For the web app and the command line. Not part of the public interface.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::entry::{BadEntry, Entry, StoredEntry, rfc3339};
-    pub use crate::keys::{
-        BLOCKED, BY_NAME, BY_TIME, BY_TIME_ASC, NAMES, Position, blocked_key, name_key,
-    };
-    pub use crate::name::{Name, NameError, comparison_key};
-    pub use crate::scripts::check_scripts;
-}
+pub use entry::{BadEntry, Entry, StoredEntry, rfc3339};
+pub use keys::{BLOCKED, BY_NAME, BY_TIME, BY_TIME_ASC, NAMES, Position, blocked_key, name_key};
+pub use name::{Name, NameError, comparison_key};
+pub use scripts::check_scripts;

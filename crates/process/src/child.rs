@@ -22,7 +22,7 @@ const INHERITED_VARIABLE: &str = "QUORATE_LOG_LEVEL";
 
 /// A [`Program::prefix`] for third-party programs, which do not exit when their standard input is
 /// closed. With it, the kernel kills them when the thread that started them ends.
-pub const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
+pub const KILL_WITH_PARENT_PREFIX: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 /// The flags that give a node its place in a cluster. etcd has the same ones.
 #[derive(Debug, Clone, Copy)]

@@ -62,7 +62,7 @@ pub fn with_days(text: &str) -> Option<Duration> {
 /// `None` if it is invalid or zero.
 pub fn parse_ttl_s(text: &str) -> Option<i64> {
     // `ungrouped` removes thousands separators, as in `3,600`.
-    let seconds = match crate::numbers::ungrouped(text).parse() {
+    let seconds = match crate::numbers::strip_thousands_separators(text).parse() {
         Ok(seconds) => seconds,
         Err(_) => i64::try_from(with_days(text)?.as_nanos().div_ceil(1_000_000_000)).ok()?,
     };

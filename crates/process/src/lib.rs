@@ -22,7 +22,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod child;
-mod durable;
+pub mod durable;
 pub mod duration;
 mod event_fields;
 pub mod lifeline;
@@ -53,33 +53,10 @@ use tokio::task::JoinHandle;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    /// Durable renames and directory syncs.
-    pub mod durable {
-        pub use crate::durable::{parent_dir, rename, sync_dir, sync_dir_if_readable, sync_parent};
-    }
-
-    pub use crate::event_fields::event_fields;
-    pub use crate::line_queue::LineQueue;
-    pub use crate::srv::urls as srv_urls;
-    pub use crate::threads::{InvalidThreads, configured_threads, runtime};
-
-    // Descriptive names for released items, whose own names cannot change.
-    pub use crate::{
-        child::ENDS_WITH_US as KILL_WITH_PARENT_PREFIX,
-        numbers::{id as parse_id, ungrouped as strip_thousands_separators},
-        panics::{as_here as inherit_panic_handling, contained as contain_panics},
-        plain::{Plain as EscapeControls, json as escape_json_controls, plain as escape_controls},
-        private::{keep_all as make_new_files_private, shut as deny_other_users},
-        settings::{
-            clean as trim_and_unquote, integer as parse_integer, path as choose_raw_or_trimmed_path,
-        },
-        shell::word as shell_quote,
-        words::{list as join_with_and, with_causes as format_with_causes},
-    };
-}
+pub use event_fields::event_fields;
+pub use line_queue::LineQueue;
+pub use srv::srv_urls;
+pub use threads::{InvalidThreads, configured_threads, runtime};
 
 /// The allocator of every program. It is defined here because the binary crates are compiled
 /// without optimization.

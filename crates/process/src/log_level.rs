@@ -5,7 +5,7 @@
 
 use tracing::level_filters::LevelFilter;
 
-use crate::settings::clean as trim_and_unquote;
+use crate::settings::trim_and_unquote;
 
 /// The former and the current path of a module within its crate.
 type ModuleMove = (&'static str, &'static str);

@@ -8,7 +8,7 @@ const THOUSANDS_SEPARATORS: [char; 6] = [',', '_', '\'', ' ', '\u{a0}', '\u{202f
 /// Removes surrounding white space and thousands separators from a whole number: `1,433` becomes
 /// `1433`. Any other text, such as `1,43`, keeps its separators, so parsing it fails.
 #[must_use]
-pub fn ungrouped(text: &str) -> Cow<'_, str> {
+pub fn strip_thousands_separators(text: &str) -> Cow<'_, str> {
     let text = text.trim();
     let Some(separator) = text.chars().find(|c| THOUSANDS_SEPARATORS.contains(c)) else {
         return text.into();
@@ -33,7 +33,7 @@ pub fn ungrouped(text: &str) -> Cow<'_, str> {
 /// console print. If that overflows 64 bits, it is parsed as decimal, the form used in JSON. IDs
 /// are random, so nearly all of them have enough decimal digits to overflow.
 #[must_use]
-pub fn id(text: &str) -> Option<u64> {
+pub fn parse_id(text: &str) -> Option<u64> {
     let text = text.trim();
     match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         Some(digits) => u64::from_str_radix(digits, 16).ok(),
@@ -42,8 +42,8 @@ pub fn id(text: &str) -> Option<u64> {
 }
 
 /// Reinterprets the digits of an ID as decimal, in case the user typed a short decimal number that
-/// [`id`] parsed as hexadecimal. `None` if the digits include letters, or mean the same in both
-/// bases.
+/// [`parse_id`] parsed as hexadecimal. `None` if the digits include letters, or mean the same in
+/// both bases.
 #[must_use]
 pub fn id_if_decimal(parsed_as_hex: u64) -> Option<u64> {
     format!("{parsed_as_hex:x}")
@@ -66,7 +66,7 @@ mod tests {
             "1_433_000",
             "1'433'000",
         ] {
-            assert_eq!(ungrouped(text), "1433000");
+            assert_eq!(strip_thousands_separators(text), "1433000");
         }
 
         for text in [
@@ -81,7 +81,7 @@ mod tests {
             "a,bcd",
             "",
         ] {
-            assert_eq!(ungrouped(text), text);
+            assert_eq!(strip_thousands_separators(text), text);
         }
     }
 
@@ -99,7 +99,7 @@ mod tests {
             ("n1", None),
             ("", None),
         ] {
-            assert_eq!(id(text), expected, "{text}");
+            assert_eq!(parse_id(text), expected, "{text}");
         }
 
         assert_eq!(

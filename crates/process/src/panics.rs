@@ -43,13 +43,13 @@ pub fn contain<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Like [`contain`], for a task.
-pub fn contained<F: Future>(task: F) -> impl Future<Output = F::Output> {
+pub fn contain_panics<F: Future>(task: F) -> impl Future<Output = F::Output> {
     IS_CONTAINED.scope(true, task)
 }
 
 /// Wraps `work` so that a panic in it is handled on another thread as it would be here: it is
 /// contained only if panics of the calling thread or task are.
-pub fn as_here<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+pub fn inherit_panic_handling<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let is_contained = is_contained();
     move || IS_CONTAINED.sync_scope(is_contained, work)
 }

@@ -33,18 +33,18 @@ pub fn is_control(c: char) -> bool {
 /// Everything else is unchanged, also a backslash. So `DOMAIN\ann` keeps its form, and escaping
 /// twice does no harm.
 #[derive(Clone, Copy, Debug)]
-pub struct Plain<T>(pub T);
+pub struct EscapeControls<T>(pub T);
 
-impl<T: Display> Display for Plain<T> {
+impl<T: Display> Display for EscapeControls<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(EscapingWriter(f), "{}", self.0)
     }
 }
 
-/// [`Plain`] as a string.
+/// [`EscapeControls`] as a string.
 #[must_use]
-pub fn plain(value: impl Display) -> String {
-    Plain(value).to_string()
+pub fn escape_controls(value: impl Display) -> String {
+    EscapeControls(value).to_string()
 }
 
 struct EscapingWriter<'a>(&'a mut dyn Write);
@@ -67,7 +67,7 @@ impl Write for EscapingWriter<'_> {
 /// Returns equivalent JSON that also escapes the [control characters](is_control) that JSON allows
 /// in strings.
 #[must_use]
-pub fn json(text: &str) -> String {
+pub fn escape_json_controls(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         // In strings, JSON has already escaped the lower control characters. Outside them, they are
@@ -81,7 +81,7 @@ pub fn json(text: &str) -> String {
     out
 }
 
-/// Formats the message and the fields of a log line as usual, but each as [`Plain`].
+/// Formats the message and the fields of a log line as usual, but each as [`EscapeControls`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogFields;
 
@@ -100,8 +100,10 @@ pub struct LogVisitor<'a>(DefaultVisitor<'a>);
 
 impl Visit for LogVisitor<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.0
-            .record_debug(field, &format_args!("{}", Plain(format_args!("{value:?}"))));
+        self.0.record_debug(
+            field,
+            &format_args!("{}", EscapeControls(format_args!("{value:?}"))),
+        );
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -113,7 +115,10 @@ impl Visit for LogVisitor<'_> {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.record_debug(field, &format_args!("{}", crate::words::with_causes(value)));
+        self.record_debug(
+            field,
+            &format_args!("{}", crate::words::format_with_causes(value)),
+        );
     }
 }
 
@@ -145,21 +150,21 @@ mod tests {
             "می\u{200c}خواهم",
             "👩\u{200d}🔬",
         ] {
-            assert_eq!(plain(name), name);
+            assert_eq!(escape_controls(name), name);
         }
     }
 
     #[test]
     fn control_characters_are_escaped_idempotently() {
-        let escaped = plain("a\x1b[2J\r\n\tb\0\x7f\u{9b}\u{202e}\u{2066}\u{2028}é");
+        let escaped = escape_controls("a\x1b[2J\r\n\tb\0\x7f\u{9b}\u{202e}\u{2066}\u{2028}é");
         assert_eq!(escaped, r"a\x1b[2J\r\n\tb\x00\x7f\u009b\u202e\u2066\u2028é");
-        assert_eq!(plain(&escaped), escaped);
+        assert_eq!(escape_controls(&escaped), escaped);
     }
 
     #[test]
     fn json_escaping_preserves_the_value() {
         assert_eq!(
-            json("{\n\"a\":\"é\\n\x7f\u{9b}\u{202e}\"}\n"),
+            escape_json_controls("{\n\"a\":\"é\\n\x7f\u{9b}\u{202e}\"}\n"),
             "{\n\"a\":\"é\\n\\u007f\\u009b\\u202e\"}\n"
         );
     }

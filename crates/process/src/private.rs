@@ -29,13 +29,14 @@ static INITIAL_UMASK: OnceLock<Mode> = OnceLock::new();
 
 /// Sets the umask to keep all files and directories that this process creates from now on private
 /// to its user.
-pub fn keep_all() {
+pub fn make_new_files_private() {
     let previous = umask(Mode::RWXG | Mode::RWXO);
     // Only the first call stores it. Later ones would see the umask that the first has set.
     let _ = INITIAL_UMASK.set(previous);
 }
 
-/// Gives other users the access to a new file that they would have without [`keep_all`].
+/// Gives other users the access to a new file that they would have without
+/// [`make_new_files_private`].
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -45,7 +46,7 @@ pub fn share(path: &Path) -> io::Result<()> {
             let mode = (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask;
             ignore_metadata_change_denied(chmod(path, mode).map_err(Into::into))
         }
-        // `keep_all` was not called, so the file already has the usual mode.
+        // `make_new_files_private` was not called, so the file already has the usual mode.
         None => Ok(()),
     }
 }
@@ -89,7 +90,6 @@ fn is_metadata_change_denied(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// All other errors.
-#[doc(hidden)]
 pub fn ignore_metadata_change_denied(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if is_metadata_change_denied(&error) => Ok(()),
@@ -98,7 +98,6 @@ pub fn ignore_metadata_change_denied(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Whether the mode of a file gives other users access.
-#[doc(hidden)]
 pub fn is_exposed(file: &File) -> bool {
     file.metadata()
         .is_ok_and(|metadata| metadata.mode() & NON_OWNER_BITS != 0)
@@ -147,7 +146,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file system returns an error.
-pub fn shut(dir: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<bool> {
+pub fn deny_other_users(dir: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<bool> {
     let mode = fs::metadata(dir)?.permissions().mode();
     // Other users cannot reach anything in a private directory, whatever the modes of its entries.
     if mode & NON_OWNER_BITS == 0 {
@@ -210,7 +209,6 @@ pub fn hand_over(dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file system returns an error.
-#[doc(hidden)]
 pub fn chown_entries_to_dir_owner(dir: &Path, is_selected: fn(&str) -> bool) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
@@ -292,11 +290,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         create_world_readable_tree(dir.path());
 
-        assert!(shut(dir.path(), |name| name == "wal").unwrap());
+        assert!(deny_other_users(dir.path(), |name| name == "wal").unwrap());
         let modes = ["", "wal", "wal/1"].map(|path| mode(&dir.path().join(path)));
         assert_eq!(modes, [0o700, 0o700, 0o600]);
         assert!(
-            !shut(dir.path(), |name| name == "wal").unwrap(),
+            !deny_other_users(dir.path(), |name| name == "wal").unwrap(),
             "there is nothing left to do"
         );
     }
@@ -309,7 +307,7 @@ mod tests {
         fs::write(&unrelated_file, "").unwrap();
         fs::set_permissions(&unrelated_file, Permissions::from_mode(0o644)).unwrap();
 
-        assert!(shut(dir.path(), |name| name == "wal").unwrap());
+        assert!(deny_other_users(dir.path(), |name| name == "wal").unwrap());
         let modes = ["", "letter", "wal"].map(|path| mode(&dir.path().join(path)));
         assert_eq!(modes, [0o755, 0o644, 0o700]);
     }

@@ -10,7 +10,7 @@ use crate::plain::is_control;
 
 /// Quotes the text as one word for any POSIX shell. No word can contain the byte 0.
 #[must_use]
-pub fn word(text: impl AsRef<OsStr>) -> String {
+pub fn shell_quote(text: impl AsRef<OsStr>) -> String {
     let bytes = text.as_ref().as_bytes();
     let is_shell_safe = bytes
         .iter()
@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn word_uses_the_simplest_quoting() {
-        assert_eq!(word("/var/lib/n1"), "/var/lib/n1");
-        assert_eq!(word("Zoë's $HOME"), r"'Zoë'\''s $HOME'");
+        assert_eq!(shell_quote("/var/lib/n1"), "/var/lib/n1");
+        assert_eq!(shell_quote("Zoë's $HOME"), r"'Zoë'\''s $HOME'");
         assert_eq!(
-            word(OsStr::from_bytes(b"caf\xe9")),
+            shell_quote(OsStr::from_bytes(b"caf\xe9")),
             r#""$(printf 'caf\351')""#
         );
     }
@@ -93,7 +93,7 @@ mod tests {
         #[test]
         fn quoted_words_round_trip_through_a_shell(texts in prop::collection::vec(prop::collection::vec(arb_fragment(), 0..6), 1..40)) {
             let texts: Vec<Vec<u8>> = texts.iter().map(|pieces| pieces.concat()).collect();
-            let words: Vec<String> = texts.iter().map(|text| word(OsStr::from_bytes(text))).collect();
+            let words: Vec<String> = texts.iter().map(|text| shell_quote(OsStr::from_bytes(text))).collect();
             let script = format!("printf '%s\\0' {}", words.join(" "));
             prop_assert!(!script.contains(|c| is_control(c) && c != '\n'));
 

@@ -30,7 +30,7 @@ const UDP_RESPONSE_BYTES_MAX: usize = 512;
 ///
 /// # Errors
 /// When no server responds.
-pub async fn urls(service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
+pub async fn srv_urls(service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
     let resolv_conf = tokio::fs::read_to_string(RESOLV_CONF_PATH)
         .await
         .unwrap_or_default();

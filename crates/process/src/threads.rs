@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     errln,
-    settings::{clean as trim_and_unquote, integer as parse_integer},
+    settings::{parse_integer, trim_and_unquote},
 };
 
 const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";

@@ -54,11 +54,11 @@ impl When {
         text: &str,
         local_zone: &Result<TimeZone, ParseTimeError>,
     ) -> Result<When, ParseTimeError> {
-        let text = kv_input::internals::trim_and_unquote(text);
+        let text = kv_input::trim_and_unquote(text);
         if text.len() > TEXT_BYTES_MAX {
             return Err(ParseTimeError::UnknownFormat);
         }
-        if let Ok(revision @ 0..) = numbers::ungrouped(text).parse() {
+        if let Ok(revision @ 0..) = numbers::strip_thousands_separators(text).parse() {
             return Ok(When::Revision(revision));
         }
 
@@ -88,7 +88,6 @@ impl When {
 /// Returns a hint for a revision that the store has not reached, if the number looks like a Unix
 /// timestamp, in seconds or milliseconds, between 2020 and 2100. Such numbers cannot be rejected
 /// during parsing, because they are also valid revisions.
-#[doc(hidden)]
 pub fn unix_timestamp_hint(revision: i64) -> Option<String> {
     const PLAUSIBLE_UNIX_SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 

@@ -10,7 +10,7 @@ pub fn count(number: usize, noun: &str) -> String {
 
 /// Joins items as `a`, `a and b`, or `a, b and c`.
 #[must_use]
-pub fn list(items: &[impl AsRef<str>]) -> String {
+pub fn join_with_and(items: &[impl AsRef<str>]) -> String {
     let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
     match &items[..] {
         [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
@@ -21,7 +21,7 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
 /// Formats an error followed by its sources, separated by colons. A source is left out if the text
 /// before it already quotes it.
 #[must_use]
-pub fn with_causes(error: &dyn Error) -> String {
+pub fn format_with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(error.source(), |&error| error.source());
     causes.fold(error.to_string(), |text, cause| match cause.to_string() {
         cause if text.contains(&cause) => text,
@@ -53,7 +53,10 @@ mod tests {
         let system = ChainedError("no such file", None);
         let file = ChainedError("a.pem: no such file", Some(system.into()));
         let flag = ChainedError("--cert-file", Some(file.into()));
-        assert_eq!(with_causes(&flag), "--cert-file: a.pem: no such file");
+        assert_eq!(
+            format_with_causes(&flag),
+            "--cert-file: a.pem: no such file"
+        );
     }
 
     #[test]
@@ -62,7 +65,7 @@ mod tests {
             [0, 1, 2].map(|n| count(n, "key")),
             ["0 keys", "1 key", "2 keys"]
         );
-        let lists = [0, 1, 2, 3].map(|n| list(&["a", "b", "c"][..n]));
+        let lists = [0, 1, 2, 3].map(|n| join_with_and(&["a", "b", "c"][..n]));
         assert_eq!(lists, ["", "a", "a and b", "a, b and c"]);
     }
 }

@@ -1,7 +1,7 @@
 //! Tests which panics end a process. Each test runs itself again as a child process.
 //!
 //! A panic ends the process unless it is *contained*: it happens in a closure passed to `contain`,
-//! or in a future passed to `contained`.
+//! or in a future passed to `contain_panics`.
 
 // Helpers of tests may panic, too.
 #![allow(clippy::unwrap_used)]
@@ -12,10 +12,7 @@ use std::{
     thread,
 };
 
-use kv_process::{
-    internals::inherit_panic_handling,
-    panics::{contain, contained},
-};
+use kv_process::panics::{contain, contain_panics, inherit_panic_handling};
 
 /// The environment variable that marks the child process, which panics.
 const CHILD_VARIABLE: &str = "KV_PROCESS_PANICS";
@@ -72,7 +69,7 @@ fn panic_in_thread_ends_the_process() {
 #[test]
 fn contained_panic_does_not_end_the_process() {
     let output = run_in_child("contained_panic_does_not_end_the_process", async {
-        let request = tokio::spawn(contained(async {
+        let request = tokio::spawn(contain_panics(async {
             tokio::task::yield_now().await;
             // Work that a contained task passes to another thread is contained as well.
             let blocking_task =
@@ -102,7 +99,8 @@ fn spawned_task_does_not_inherit_containment() {
     assert_ended_by_panic(&run_in_child(
         "spawned_task_does_not_inherit_containment",
         async {
-            contained(async { drop(tokio::spawn(async { panic!("the batch is lost") })) }).await;
+            contain_panics(async { drop(tokio::spawn(async { panic!("the batch is lost") })) })
+                .await;
             future::pending::<()>().await;
         },
     ));

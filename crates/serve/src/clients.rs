@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     descriptors::overflow_limit,
-    fair_pool::{Place as Allocation, Room as FairPool},
+    fair_pool::{Allocation, FairPool},
     observer::{RejectionCallback, RejectionObserver},
     startup_gate::StartupGate,
 };
@@ -108,28 +108,30 @@ pub fn client_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Routes the HTTP/2 connections of these clients through a startup gate.
-///
-/// # Panics
-/// If a gate is already set.
-pub fn set_startup_gate(clients: &Clients, gate: StartupGate) {
-    assert!(clients.0.gate.set(gate).is_ok(), "clients have one gate");
-}
+impl Clients {
+    /// Routes the HTTP/2 connections of these clients through a startup gate.
+    ///
+    /// # Panics
+    /// If a gate is already set.
+    pub fn set_startup_gate(&self, gate: StartupGate) {
+        assert!(self.0.gate.set(gate).is_ok(), "self have one gate");
+    }
 
-/// Records that another process has taken over the ports. Idle connections then get much longer for
-/// one more request when the ports stop.
-pub fn set_has_successor(clients: &Clients) {
-    clients.0.has_successor.store(true, Relaxed);
-}
+    /// Records that another process has taken over the ports. Idle connections then get much longer
+    /// for one more request when the ports stop.
+    pub fn set_has_successor(&self) {
+        self.0.has_successor.store(true, Relaxed);
+    }
 
-/// Sets the callback for connections that are rejected or delayed because there are too many.
-pub fn on_rejected_connection(clients: &Clients, callback: RejectionCallback) {
-    clients.0.connection_observer.set(callback);
-}
+    /// Sets the callback for connections that are rejected or delayed because there are too many.
+    pub fn on_rejected_connection(&self, callback: RejectionCallback) {
+        self.0.connection_observer.set(callback);
+    }
 
-/// Sets the callback for requests whose client has too many in progress.
-pub fn on_rejected_request(clients: &Clients, callback: RejectionCallback) {
-    clients.0.request_observer.set(callback);
+    /// Sets the callback for requests whose client has too many in progress.
+    pub fn on_rejected_request(&self, callback: RejectionCallback) {
+        self.0.request_observer.set(callback);
+    }
 }
 
 impl Clients {
@@ -491,10 +493,7 @@ mod tests {
         let (connections_max, requests_max) = (64, 1000);
         let clients = Clients::new(connections_max, requests_max);
         let (sender, rejected) = std::sync::mpsc::channel();
-        on_rejected_connection(
-            &clients,
-            Box::new(move |client| sender.send(client).unwrap()),
-        );
+        clients.on_rejected_connection(Box::new(move |client| sender.send(client).unwrap()));
         let (balancer, leaker) = (address(1), address(2));
         let idle = clients.connect(balancer).unwrap();
 

@@ -1,5 +1,5 @@
-//! A fair pool for a resource that clients share, such as memory or connections. A [`Room`] is the
-//! pool, and a [`Place`] is a client's reservation in it. When the pool is full, stalled
+//! A fair pool for a resource that clients share, such as memory or connections. A [`FairPool`] is
+//! the pool, and an [`Allocation`] is a client's reservation in it. When the pool is full, stalled
 //! reservations are evicted for new ones.
 //!
 //! A reservation is evicted only if the pool is full, it has made no progress for the stall
@@ -38,7 +38,7 @@ const ALWAYS_ACTIVE: u64 = u64::MAX;
 
 /// A fair pool of connections or bytes, with a fixed capacity. Clones share the pool.
 #[derive(Clone, Debug)]
-pub struct Room(Arc<FairPoolInner>);
+pub struct FairPool(Arc<FairPoolInner>);
 
 #[derive(Debug)]
 struct FairPoolInner {
@@ -67,25 +67,27 @@ pub(crate) struct ReservationState {
     eviction_waker: AtomicWaker,
 }
 
-/// A client's reservation in a [`Room`]. Dropping it frees the space.
+/// A client's reservation in a [`FairPool`]. Dropping it frees the space.
 #[derive(Debug)]
-pub struct Place {
-    pool: Room,
+pub struct Allocation {
+    pool: FairPool,
     id: u64,
     pub(crate) state: Arc<ReservationState>,
 }
 
-/// Sets the callback for reservations that find no space in a pool.
-pub fn on_rejected_reservation(pool: &Room, callback: RejectionCallback) {
-    pool.0.observer.set(callback);
+impl FairPool {
+    /// Sets the callback for reservations that find no space in a pool.
+    pub fn on_rejected_reservation(&self, callback: RejectionCallback) {
+        self.0.observer.set(callback);
+    }
 }
 
-impl Room {
+impl FairPool {
     /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be
     /// evicted.
     #[must_use]
-    pub fn new(capacity: usize, stall_timeout: Duration) -> Room {
-        Room(Arc::new(FairPoolInner {
+    pub fn new(capacity: usize, stall_timeout: Duration) -> FairPool {
+        FairPool(Arc::new(FairPoolInner {
             capacity,
             stall_timeout,
             created_at: Instant::now(),
@@ -97,7 +99,7 @@ impl Room {
     /// Reserves space of this size for a client; `None` if the pool is full and nothing can be
     /// evicted.
     #[must_use]
-    pub fn place(&self, client: IpAddr, size: usize) -> Option<Place> {
+    pub fn place(&self, client: IpAddr, size: usize) -> Option<Allocation> {
         let mut reservations = self.0.reservations.lock();
         let id = reservations.next_id;
         reservations.next_id += 1;
@@ -110,7 +112,7 @@ impl Room {
         reservations.entries.insert(id, (0, state.clone()));
         drop(reservations);
 
-        let reservation = Place {
+        let reservation = Allocation {
             pool: self.clone(),
             id,
             state,
@@ -155,7 +157,7 @@ impl Room {
     }
 }
 
-impl Place {
+impl Allocation {
     /// Enlarges the reservation. False if there is not enough space, or if it has been evicted.
     #[must_use]
     pub fn grow(&self, additional: usize) -> bool {
@@ -203,36 +205,22 @@ impl Place {
         }
     }
 
-    pub(crate) fn record_progress(&self) {
+    /// Records progress, which restarts the stall timeout.
+    pub fn record_progress(&self) {
         self.state
             .last_progress_ms
             .store(self.pool.now_ms(), SeqCst);
     }
 
-    pub(crate) fn mark_always_active(&self) {
+    /// Marks the reservation as in constant use until [`Allocation::record_progress`] is called.
+    pub fn mark_always_active(&self) {
         self.state.last_progress_ms.store(ALWAYS_ACTIVE, SeqCst);
-    }
-
-    pub(crate) fn mark_unused(&self) {
-        self.state.last_progress_ms.store(NO_PROGRESS, Relaxed);
-    }
-
-    // The public names below are released, and cannot change.
-
-    /// Records progress, which restarts the stall timeout.
-    pub fn moved(&self) {
-        self.record_progress();
-    }
-
-    /// Marks the reservation as in constant use until [`Place::moved`] is called.
-    pub fn moves(&self) {
-        self.mark_always_active();
     }
 
     /// Marks the reservation as having made no progress yet, so that it is evicted before its
     /// client's others.
-    pub fn never_moved(&self) {
-        self.mark_unused();
+    pub fn mark_unused(&self) {
+        self.state.last_progress_ms.store(NO_PROGRESS, Relaxed);
     }
 
     /// Ready once the reservation is evicted. If several tasks poll, only the last one is woken.
@@ -253,7 +241,7 @@ impl ReservationState {
     }
 }
 
-impl Drop for Place {
+impl Drop for Allocation {
     fn drop(&mut self) {
         let mut reservations = self.pool.0.reservations.lock();
         reservations.remove(self.id);
@@ -316,7 +304,7 @@ mod tests {
 
     #[test]
     fn resize_frees_space_or_exceeds_the_capacity() {
-        let pool = Room::new(100, Duration::from_secs(3600));
+        let pool = FairPool::new(100, Duration::from_secs(3600));
         let reserve = |size| pool.place(IpAddr::from([127, 0, 0, 1]), size);
         let first = reserve(50).unwrap();
         let second = reserve(50).unwrap();

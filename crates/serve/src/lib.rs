@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress; if there is none, see `overflow`. The last sixteenth is reserved for clients with few connections |
 //! | concurrent requests | a client that already uses as many request slots as are still free gets an error |
-//! | bytes that the service reserves in a fair pool ([`Room`]) | the client that holds most, beginning with its longest-stalled reservation |
+//! | bytes that the service reserves in a fair pool ([`FairPool`]) | the client that holds most, beginning with its longest-stalled reservation |
 //!
 //! Connections without requests are closed after a while ([`Timing`]). A stalled request never
 //! delays other requests on the same connection: the flow-control window of a connection is as
@@ -45,51 +45,33 @@ use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use kv_process::internals::contain_panics;
+use kv_process::panics::contain_panics;
 use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
 use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use authority::fuzz;
-use clients::Connection;
+pub use bind::{bind, bind_host, bind_ipv6_only};
 pub use clients::{Clients, client_of};
-pub use descriptors::raise_open_files;
-pub use fair_pool::{Place, Room};
-use http_server::{BoxService, HttpServer};
-use last_packet::PlainStream;
+pub use descriptors::{FileBudget, raise_open_files};
+pub use fair_pool::{Allocation, FairPool};
 // `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
+pub use metric_table::{Handle, Metric, MetricInfo, MetricKind};
+pub use observer::RejectionCallback;
 pub use percent::percent_decode;
+pub use response_abort::abort_response_on_eviction;
+pub use shutdown::shutdown_deadline;
+// A `StartupGate` holds back HTTP/2 clients until the server is ready.
+use clients::Connection;
+use http_server::{BoxService, HttpServer};
+use last_packet::PlainStream;
 use response::{BoxBody, BoxError};
-pub use response_abort::ends_with;
+pub use startup_gate::{GateAction, GatePolicy, StartupGate};
 use stop_grace::StopGrace;
 pub use upgrade::Upgrade;
-
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    // A `StartupGate` holds back HTTP/2 clients until the server is ready.
-    pub use crate::{
-        bind::{bind, bind_host, bind_ipv6_only},
-        clients::{
-            on_rejected_connection, on_rejected_request, set_has_successor, set_startup_gate,
-        },
-        descriptors::FileBudget,
-        fair_pool::on_rejected_reservation,
-        metric_table::{Handle, Metric, MetricInfo, MetricKind},
-        observer::RejectionCallback,
-        shutdown::shutdown_deadline,
-        startup_gate::{GateAction, GatePolicy, StartupGate},
-        write_batching::{BatchingStream, YieldState},
-    };
-
-    // Descriptive names for released items, whose own names cannot change.
-    pub use crate::{
-        fair_pool::{Place as Allocation, Room as FairPool},
-        response_abort::ends_with as abort_response_on_eviction,
-    };
-}
+pub use write_batching::{BatchingStream, YieldState};
 
 /// Pause after a failed accept, for example without free file descriptors, to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);

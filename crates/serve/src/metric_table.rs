@@ -14,7 +14,6 @@ use metrics::{Counter, Gauge, Histogram, Label, SharedString};
 /// ```text
 /// REQUESTS: Counter["method", "status"] = "requests_total", "Requests by method and status.";
 /// ```
-#[doc(hidden)]
 #[macro_export]
 macro_rules! metric_table {
     ($(
@@ -24,15 +23,15 @@ macro_rules! metric_table {
         $(
             $(#[$meta])*
             pub(crate) const $constant:
-                $crate::internals::Metric<$handle, { <[&str]>::len(&[$($label),*]) }> =
-                $crate::internals::Metric::new($name, [$($label),*]);
+                $crate::Metric<$handle, { <[&str]>::len(&[$($label),*]) }> =
+                $crate::Metric::new($name, [$($label),*]);
         )*
 
         /// Every metric of this server.
-        pub const METRICS: &[$crate::internals::MetricInfo] = &[$(
-            $crate::internals::MetricInfo {
+        pub const METRICS: &[$crate::MetricInfo] = &[$(
+            $crate::MetricInfo {
                 name: $name,
-                kind: <$handle as $crate::internals::Handle>::KIND,
+                kind: <$handle as $crate::Handle>::KIND,
                 labels: &[$($label),*],
                 help: $help,
             }
@@ -40,7 +39,7 @@ macro_rules! metric_table {
 
         /// Gives all help texts to the current recorder, which shows those of its own metrics.
         pub(crate) fn describe() {
-            METRICS.iter().for_each($crate::internals::MetricInfo::describe);
+            METRICS.iter().for_each($crate::MetricInfo::describe);
         }
     };
 }

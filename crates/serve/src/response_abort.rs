@@ -2,13 +2,14 @@
 //!
 //! While a client reads nothing, hyper does not poll the body of the response, so the body cannot
 //! abort it. This module therefore wraps the task that sends the response, and ends that task when
-//! the memory reservation of the response (a [`Place`]) is evicted from its pool for being stalled.
+//! the memory reservation of the response (an [`Allocation`]) is evicted from its pool for being
+//! stalled.
 
 use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
-use kv_process::internals::contain_panics;
+use kv_process::panics::contain_panics;
 
-use crate::fair_pool::{Place, ReservationState};
+use crate::fair_pool::{Allocation, ReservationState};
 
 tokio::task_local! {
     /// The reservation of the response that this task is sending.
@@ -18,7 +19,7 @@ tokio::task_local! {
 /// Makes the current response end together with this reservation: it is aborted if the reservation
 /// is evicted. Call it from the body of the response when it is polled. HTTP/2 clients receive a
 /// reset of the stream (CANCEL); for others the connection is closed.
-pub fn ends_with(reservation: &Place) {
+pub fn abort_response_on_eviction(reservation: &Allocation) {
     // Outside a server there is nothing to abort.
     let _ = CURRENT_RESERVATION
         .try_with(|current| *current.borrow_mut() = Some(reservation.state.clone()));

@@ -22,10 +22,7 @@ use futures::{FutureExt, future::BoxFuture};
 use h2::client::{ResponseFuture, SendRequest};
 use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::Empty;
-use kv_serve::{
-    Clients, Port, Security, Timing,
-    internals::{GateAction, GatePolicy, StartupGate, set_startup_gate},
-};
+use kv_serve::{Clients, GateAction, GatePolicy, Port, Security, StartupGate, Timing};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -82,7 +79,7 @@ impl StartingServer {
         let requests_max = 100;
         let clients = Clients::new(connections_max, requests_max);
         let gate = StartupGate::new(server.gate_opened.clone(), policy);
-        set_startup_gate(&clients, gate);
+        clients.set_startup_gate(gate);
         let port = Port {
             security: Security::Plain,
             clients,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
-    internals::LogCommand,
+    Command, Effects, KeyValue, LogCommand, MetadataStep, Outcome, Position, Record, Revision,
+    Values,
 };
 
 use crate::{

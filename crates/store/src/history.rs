@@ -5,8 +5,7 @@
 
 use std::ops::{Bound, Range};
 
-use kv_core::internals::{Role, role};
-use kv_core::{KeyValue, Record, Revision};
+use kv_core::{KeyValue, Record, Revision, Role};
 
 use crate::{
     Store,
@@ -128,7 +127,7 @@ impl Store {
         visibility: Visibility,
     ) -> Result<i64, HistoryError> {
         let core = live.core.read();
-        let compacted = match role(&core.state) {
+        let compacted = match core.state.role() {
             // A seeding standby is copying a full backup of its source. Meanwhile its history mixes
             // the records that survived the source's compaction with its own earlier revisions,
             // which it keeps as a fallback. The source never had that history, so all past

@@ -48,8 +48,6 @@ mod hash;
 mod history;
 mod history_start;
 mod install;
-#[doc(hidden)]
-pub mod internals;
 mod job;
 mod journal;
 mod leftover;
@@ -63,15 +61,16 @@ mod prefetch;
 mod queue;
 mod record;
 mod removal;
-mod repair;
+pub mod repair;
 mod repair_records;
-mod retained;
-mod salvage;
+pub mod retained;
+pub mod salvage;
 mod saved_index;
 mod scrub;
 pub mod sim;
 mod skipped;
 mod snapshot;
+mod status;
 mod store;
 mod sweep;
 mod times;
@@ -79,12 +78,14 @@ mod walk;
 mod writer;
 
 // Log entries, and their effects.
-pub use apply::{Applied, Entry};
+pub use apply::{Applied, Entry, LogEntry};
+pub use disk_space::free_bytes;
 // The name of the metric for the duration of a commit.
 pub use engine::COMMIT_DURATION;
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };
+pub use erase::EraseStep;
 pub use error::{OpenError, ReadError, SnapshotError, StoreFault};
 pub use hash::HashKv;
 pub use history::{History, HistoryError, HistoryLimits};
@@ -104,5 +105,5 @@ pub use snapshot::{
 };
 pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;
-// The revisions immediately before and after a point in time.
-pub use times::Around;
+// `Around` holds the revisions immediately before and after a point in time.
+pub use times::{AmbiguousTime, Around, TimeResolver};

@@ -19,8 +19,8 @@ use std::{
 
 use foldhash::fast::FixedState;
 use kv_core::{
-    Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Revision, State, Values,
-    internals::AccessRequest,
+    AccessRequest, Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Revision, State,
+    Values,
 };
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{

@@ -14,7 +14,7 @@
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{Changes, Position, State, internals::UnsweptWrite};
+use kv_core::{Changes, Position, State, UnsweptWrite};
 
 use crate::{
     HistoryError, Store, StoreFault, SweepStep,

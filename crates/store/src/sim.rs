@@ -130,6 +130,23 @@ impl SimDir {
         self.state.lock().has_failed_on_full_disk
     }
 
+    /// Flips a bit in an intact block. `choice` selects the block, and may be any number. Returns
+    /// false if there is no intact block.
+    pub fn damage_block(&self, choice: usize) -> bool {
+        let blocks = self.intact_block_keys();
+        if blocks.is_empty() {
+            return false;
+        }
+
+        self.flip_bit(&blocks[choice % blocks.len()]);
+        true
+    }
+
+    /// Whether any block is damaged.
+    pub fn has_damaged_block(&self) -> bool {
+        !self.damaged_block_keys().is_empty()
+    }
+
     pub(crate) fn intact_block_keys(&self) -> Vec<Bytes> {
         self.block_keys(|key, value| codec::unseal(key, value).is_ok())
     }

@@ -6,64 +6,66 @@
 
 use std::ops::Range;
 
-use kv_core::{State, internals::SkipTarget};
+use kv_core::{SkipTarget, State};
 
 use crate::{HistoryError, Store, StoreFault};
 
-/// Whether the store can have skipped any revisions. Never blocks on the disk.
-pub fn may_have_skipped(store: &Store) -> bool {
-    store.revision() > SkipTarget::FALLBACK_REVISIONS
-}
-
-/// If `revision` was skipped, the revision at which the skip ended. `None` for a compacted one.
-///
-/// # Errors
-/// [`StoreFault`] if the history cannot be read.
-pub fn end_of_skip(store: &Store, revision: i64) -> Result<Option<i64>, StoreFault> {
-    if revision <= State::FIRST_REVISION || !may_have_skipped(store) {
-        return Ok(None);
+impl Store {
+    /// Whether the store can have skipped any revisions. Never blocks on the disk.
+    pub fn may_have_skipped(&self) -> bool {
+        self.revision() > SkipTarget::FALLBACK_REVISIONS
     }
 
-    match store.end_of_gap(revision) {
-        Ok(end) => Ok((end > revision).then_some(end)),
-        Err(HistoryError::Compacted(_)) => Ok(None),
-        Err(HistoryError::StoreFault(fault)) => Err(fault),
-    }
-}
-
-/// Like [`end_of_skip`], for a watch that starts at `revision`. Its client has seen the revision
-/// before, so a watch can start at the first skipped revision, but at no later one.
-///
-/// # Errors
-/// As [`end_of_skip`].
-pub fn end_of_skip_for_watch(store: &Store, revision: i64) -> Result<Option<i64>, StoreFault> {
-    let last_seen = (revision - 1).max(store.compacted());
-    Ok(end_of_skip(store, last_seen)?.filter(|end| *end > revision))
-}
-
-/// The number of revisions that are neither compacted nor skipped. Blocks.
-pub fn count_kept_revisions(store: &Store) -> u64 {
-    let runs = kept_runs(store).into_iter();
-    runs.map(|run| run.end.abs_diff(run.start)).sum()
-}
-
-/// The revision that `count` revisions follow, without the skipped ones. `None` if there are not
-/// that many after the compacted revision. Blocks.
-pub fn revision_before_last(store: &Store, mut count: i64) -> Option<i64> {
-    for run in kept_runs(store).into_iter().rev() {
-        if count <= run.end - run.start {
-            return Some(run.end - count);
+    /// If `revision` was skipped, the revision at which the skip ended. `None` for a compacted one.
+    ///
+    /// # Errors
+    /// [`StoreFault`] if the history cannot be read.
+    pub fn end_of_skip(&self, revision: i64) -> Result<Option<i64>, StoreFault> {
+        if revision <= State::FIRST_REVISION || !self.may_have_skipped() {
+            return Ok(None);
         }
-        count -= run.end - run.start;
+
+        match self.end_of_gap(revision) {
+            Ok(end) => Ok((end > revision).then_some(end)),
+            Err(HistoryError::Compacted(_)) => Ok(None),
+            Err(HistoryError::StoreFault(fault)) => Err(fault),
+        }
     }
-    None
+
+    /// Like [`Store::end_of_skip`], for a watch that starts at `revision`. Its client has seen the
+    /// revision before, so a watch can start at the first skipped revision, but at no later one.
+    ///
+    /// # Errors
+    /// As [`Store::end_of_skip`].
+    pub fn end_of_skip_for_watch(&self, revision: i64) -> Result<Option<i64>, StoreFault> {
+        let last_seen = (revision - 1).max(self.compacted());
+        Ok(self.end_of_skip(last_seen)?.filter(|end| *end > revision))
+    }
+
+    /// The number of revisions that are neither compacted nor skipped. Blocks.
+    pub fn count_kept_revisions(&self) -> u64 {
+        let runs = kept_runs(self).into_iter();
+        runs.map(|run| run.end.abs_diff(run.start)).sum()
+    }
+
+    /// The revision that `count` revisions follow, without the skipped ones. `None` if there are
+    /// not that many after the compacted revision. Blocks.
+    pub fn revision_before_last(&self, mut count: i64) -> Option<i64> {
+        for run in kept_runs(self).into_iter().rev() {
+            if count <= run.end - run.start {
+                return Some(run.end - count);
+            }
+            count -= run.end - run.start;
+        }
+        None
+    }
 }
 
 /// The runs of consecutive revisions, oldest first. Each has those after its `start`, up to and
 /// including its `end`.
 fn kept_runs(store: &Store) -> Vec<Range<i64>> {
     // The store reports its own faults.
-    let end_of_skip = |revision| end_of_skip(store, revision).ok().flatten();
+    let end_of_skip = |revision| store.end_of_skip(revision).ok().flatten();
     split_at_skips(store.compacted().max(0)..store.revision(), end_of_skip)
 }
 

@@ -15,9 +15,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Revision,
-    State, Txn,
-    internals::{AccessRequest, LogCommand},
+    AccessRequest, Auth, Caller, KeyRange, Level, LevelRequest, LogCommand, Outcome, Range,
+    RangeResult, Revision, State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -284,7 +283,11 @@ impl Store {
         applied
     }
 
-    pub(crate) fn apply_entries(
+    /// Like [`Store::apply`], for every kind of log entry, and for a caller that repairs damage.
+    ///
+    /// # Errors
+    /// As [`Store::apply`].
+    pub fn apply_entries(
         &self,
         entries: &[LogEntry<'_>],
         raft: Bytes,
@@ -296,12 +299,14 @@ impl Store {
 
     /// Whether [`Store::apply`] may take long, because of the commands or because much is queued
     /// for the engine. Never blocks on the disk.
-    pub fn apply_may_block(&self, entries: &[Entry]) -> bool {
-        self.may_block(entries.iter().filter_map(|(_, command)| command.as_ref()))
-    }
-
-    pub(crate) fn may_block<'a>(&self, mut commands: impl Iterator<Item = &'a Command>) -> bool {
-        self.live().queue.is_half_full()
+    pub fn apply_may_block(&self, entries: &[LogEntry<'_>]) -> bool {
+        // `commands` omits the large revisions that a standby copies, which always take long.
+        let has_large_copy = entries
+            .iter()
+            .any(|(_, command)| matches!(command, Some(LogCommand::CopyLarge { .. })));
+        let mut commands = apply::commands(entries);
+        has_large_copy
+            || self.live().queue.is_half_full()
             || self.with_state(|state| commands.any(|command| may_take_long(state, command)))
     }
 

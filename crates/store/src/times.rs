@@ -5,14 +5,9 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use kv_core::{
-    Authorship,
-    internals::{ClockStep, ClockSteps},
-};
+use kv_core::{Authorship, ClockStep, ClockSteps};
 
-use crate::{
-    Store, age, authors::scan_groups, error::StoreFault, live::LiveGeneration, skipped::end_of_skip,
-};
+use crate::{Store, age, authors::scan_groups, error::StoreFault, live::LiveGeneration};
 
 /// The revisions immediately before and after a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +78,7 @@ impl Store {
         let mut current = next.as_ref().map_or(newest, |next| next.revision - 1);
         // Skipped revisions have no times, and the same contents as the revision before them.
         if let Some(previous) = previous.filter(|previous| *previous < current)
-            && end_of_skip(self, previous + 1)? == Some(current)
+            && self.end_of_skip(previous + 1)? == Some(current)
         {
             current = previous;
         }

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
-    Allowed, Flags, HANDSHAKE_TIMEOUT, Revocable, TlsError,
+    AllowedCertificates, FlagNames, HANDSHAKE_TIMEOUT, Revocable, TlsError,
     error::{explain, is_tls_error, unknown_issuer_hint},
     expiry_log::ExpiryLog,
     files,
@@ -25,7 +25,7 @@ pub struct ClientFiles {
     /// The trusted CAs or certificates of servers. `None` for the CAs of the system.
     pub ca: Option<PathBuf>,
     /// Further restrictions on trusted servers: their permitted names, and revoked certificates.
-    pub allowed: Allowed,
+    pub allowed: AllowedCertificates,
     /// The client's certificate and its chain, for servers that require one.
     pub cert: Option<PathBuf>,
     /// The private key of the certificate.
@@ -34,7 +34,7 @@ pub struct ClientFiles {
     /// and change everything.
     pub insecure_skip_verify: bool,
     /// The names of the command-line flags for these files, for use in messages.
-    pub flags: Flags,
+    pub flags: FlagNames,
 }
 
 /// The application protocol of a connection.
@@ -206,7 +206,7 @@ impl ClientTls {
     /// within [`HANDSHAKE_TIMEOUT`].
     ///
     /// With TLS 1.3, the server may check the client's certificate only after this returns.
-    /// [`crate::heard()`] reports whether the server then sends anything.
+    /// [`crate::notify_on_first_byte()`] reports whether the server then sends anything.
     ///
     /// # Errors
     /// If the handshake fails or the server's certificate is rejected. The message says why.

@@ -14,7 +14,7 @@ use crate::{PeerCertificate, TlsError, pem, stand_in::StandIn};
 
 /// The names of the command-line flags for TLS files, for use in error messages.
 #[derive(Debug, Clone, Copy)]
-pub struct Flags {
+pub struct FlagNames {
     /// The flag for the certificate.
     pub cert: &'static str,
     /// The flag for the private key.
@@ -27,7 +27,7 @@ pub struct Flags {
 
 /// Requires both files or neither.
 pub(crate) fn require_both_or_neither<'p>(
-    flags: Flags,
+    flags: FlagNames,
     cert: Option<&'p PathBuf>,
     key: Option<&'p PathBuf>,
 ) -> Result<Option<(&'p Path, &'p Path)>, TlsError> {
@@ -44,7 +44,7 @@ pub(crate) fn require_both_or_neither<'p>(
 /// Reads a certificate chain and a private key. The returned chain begins with the leaf, which is
 /// the certificate that matches the key, wherever that is in the file.
 pub(crate) fn load_certified_key(
-    flags: Flags,
+    flags: FlagNames,
     cert: &Path,
     key: &Path,
     provider: &CryptoProvider,

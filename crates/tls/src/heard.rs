@@ -28,7 +28,7 @@ pub struct Heard<S> {
 
 /// Wraps a stream. The receiver resolves once the first bytes are read, or with the reason why
 /// there are none. This works only while another task reads from the stream.
-pub fn heard<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
+pub fn notify_on_first_byte<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let stream = Heard {
         stream,

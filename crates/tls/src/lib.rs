@@ -49,8 +49,8 @@ pub use connector::Connector;
 pub use corked::Corked;
 pub use error::{TlsError, explain};
 // The names of the flags that give the certificate files, for error messages.
-pub use files::Flags;
-pub use heard::{Heard, heard};
+pub use files::FlagNames;
+pub use heard::{Heard, notify_on_first_byte};
 pub use identity::PeerCertificate;
 pub use protocols::{Protocols, Version, cipher_suite};
 pub use revocable::Revocable;
@@ -60,7 +60,7 @@ pub use server::{HANDSHAKE_TIMEOUT, ServerFiles, ServerTls, begins_tls};
 pub use stream::{AnyStream, ReadWrite, Stream};
 pub use tokio_rustls::server::TlsStream as ServerTlsStream;
 // Restricts the trusted certificates to those that have an allowed name and are not revoked.
-pub use trust::Allowed;
+pub use trust::AllowedCertificates;
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 #[doc(hidden)]
 pub use trust::fuzz;
@@ -72,22 +72,12 @@ pub mod internals {
         client::client_certificate_status,
         error::{CLIENT_CA_HINT, PEER_CA_HINT},
         revocation::read_revocation_lists,
+        secrets::redact_secrets,
         server::{
             log_server_expiry, next_client_expiry, requires_client_certificate,
             server_certificate_status,
         },
         signature::is_signed_by,
         validity::{CertificateStatus, DateProblem, SelfIssued, Validity, unix_now_s},
-    };
-
-    // Descriptive names for released items, whose own names cannot change.
-    pub use crate::{
-        files::Flags as FlagNames, heard::heard as notify_on_first_byte,
-        secrets::hide as redact_secrets, trust::Allowed as AllowedCertificates,
-    };
-
-    #[cfg(feature = "testing")]
-    pub use crate::testing::{
-        Authority as TestCa, Pair as CertAndKey, Wanted as CertificateOptions,
     };
 }

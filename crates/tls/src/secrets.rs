@@ -13,7 +13,7 @@ const BASE64_KEY_CHARS_MIN: usize = 64;
 
 /// The text without private keys, and without the passwords of URLs.
 #[must_use]
-pub fn hide(text: &str) -> String {
+pub fn redact_secrets(text: &str) -> String {
     let text = hide_keys(text);
     let words = text.split_inclusive(|c: char| c.is_whitespace());
     words.map(hide_in_url).collect()
@@ -115,7 +115,7 @@ mod tests {
                 "error: me@a:1 and http://a:1/",
             ),
         ] {
-            assert_eq!(hide(text), expected);
+            assert_eq!(redact_secrets(text), expected);
         }
     }
 
@@ -127,19 +127,19 @@ mod tests {
         let hidden = "-----BEGIN EC PRIVATE KEY-----(hidden)";
 
         assert_eq!(
-            hide(&format!("'{pem}' is")),
+            redact_secrets(&format!("'{pem}' is")),
             format!("'{hidden}-----END PRIVATE KEY-----' is")
         );
-        assert_eq!(hide(&pem[..70]), hidden);
+        assert_eq!(redact_secrets(&pem[..70]), hidden);
 
         for end in ["\n", "\r\n", "\\n", "\\r\\n", " "] {
             assert_eq!(
-                hide(&format!("'{line}{end}{line}{end}s3' is")),
+                redact_secrets(&format!("'{line}{end}{line}{end}s3' is")),
                 "'(hidden)' is"
             );
         }
 
         let harmless = format!("/{line}/MIGH.pem: no such file");
-        assert_eq!(hide(&harmless), harmless);
+        assert_eq!(redact_secrets(&harmless), harmless);
     }
 }

@@ -14,7 +14,7 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
-    Allowed, Flags, PeerCertificate, Protocols, Revocable, TlsError,
+    AllowedCertificates, FlagNames, PeerCertificate, Protocols, Revocable, TlsError,
     error::explain,
     expiring_clients::ExpiringClients,
     expiry_log::ExpiryLog,
@@ -48,11 +48,11 @@ pub struct ServerFiles {
     /// certificate, as in etcd.
     pub trusted_ca: Option<PathBuf>,
     /// Further restrictions on trusted clients: their permitted names, and revoked certificates.
-    pub allowed: Allowed,
+    pub allowed: AllowedCertificates,
     /// Which versions and cipher suites are accepted.
     pub protocols: Protocols,
     /// The names of the command-line flags for these files, for use in messages.
-    pub flags: Flags,
+    pub flags: FlagNames,
 }
 
 impl ServerFiles {
@@ -62,7 +62,7 @@ impl ServerFiles {
     /// # Errors
     /// If a file is given without another one that it needs.
     pub fn of_flags(
-        flags: Flags,
+        flags: FlagNames,
         cert: Option<&PathBuf>,
         key: Option<&PathBuf>,
         trusted_ca: Option<&PathBuf>,
@@ -81,7 +81,7 @@ impl ServerFiles {
                 cert: cert.to_owned(),
                 key: key.to_owned(),
                 trusted_ca: trusted_ca.cloned(),
-                allowed: Allowed::default(),
+                allowed: AllowedCertificates::default(),
                 protocols: Protocols::default(),
                 flags,
             })),

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// A certificate authority that writes the certificates it issues to a directory.
-pub struct Authority {
+pub struct TestCa {
     dir: PathBuf,
     name: String,
     issuer: Issuer<'static, KeyPair>,
@@ -22,7 +22,7 @@ pub struct Authority {
 
 /// The paths of a certificate and its key.
 #[derive(Debug, Clone)]
-pub struct Pair {
+pub struct CertAndKey {
     /// The certificate.
     pub cert: PathBuf,
     /// The private key of the certificate.
@@ -32,7 +32,7 @@ pub struct Pair {
 /// The properties that a test wants a generated certificate to have. By default it is valid for
 /// `localhost` and `127.0.0.1`, and for servers and clients.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted<'a> {
+pub struct CertificateOptions<'a> {
     /// The common name; none if empty.
     pub common_name: &'a str,
     /// A host to use instead of `localhost` and `127.0.0.1`.
@@ -41,27 +41,27 @@ pub struct Wanted<'a> {
     pub expired: bool,
 }
 
-impl Authority {
+impl TestCa {
     /// An authority called `name`, which keeps its files in `dir`.
     ///
     /// # Panics
     /// If a file cannot be written.
     #[must_use]
-    pub fn new(dir: &Path, name: &str) -> Authority {
-        Authority::generate(dir, name, IsCa::Ca(BasicConstraints::Unconstrained))
+    pub fn new(dir: &Path, name: &str) -> TestCa {
+        TestCa::generate(dir, name, IsCa::Ca(BasicConstraints::Unconstrained))
     }
 
     /// An authority whose own certificate is not marked as that of a CA.
     ///
     /// # Panics
-    /// As [`Authority::new`].
+    /// As [`TestCa::new`].
     #[must_use]
-    pub fn not_a_ca(dir: &Path, name: &str) -> Authority {
-        Authority::generate(dir, name, IsCa::NoCa)
+    pub fn not_a_ca(dir: &Path, name: &str) -> TestCa {
+        TestCa::generate(dir, name, IsCa::NoCa)
     }
 
     #[expect(clippy::unwrap_used)]
-    fn generate(dir: &Path, name: &str, is_ca: IsCa) -> Authority {
+    fn generate(dir: &Path, name: &str, is_ca: IsCa) -> TestCa {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -69,7 +69,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).unwrap();
 
-        let authority = Authority {
+        let authority = TestCa {
             dir: dir.to_owned(),
             name: name.to_owned(),
             issuer: Issuer::new(params, key),
@@ -90,7 +90,7 @@ impl Authority {
     /// # Panics
     /// If a file cannot be written.
     #[expect(clippy::unwrap_used)]
-    pub fn issue(&self, name: &str, spec: Wanted<'_>) -> Pair {
+    pub fn issue(&self, name: &str, spec: CertificateOptions<'_>) -> CertAndKey {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = spec.params().signed_by(&key, &self.issuer).unwrap();
         write_pair(&self.dir, name, &certificate, &key)
@@ -101,7 +101,7 @@ impl Authority {
     /// # Panics
     /// If a file cannot be read or written.
     #[expect(clippy::unwrap_used)]
-    pub fn revoke(&self, certificates: &[&Pair]) -> PathBuf {
+    pub fn revoke(&self, certificates: &[&CertAndKey]) -> PathBuf {
         let now = SystemTime::now();
         let revoked = certificates.iter().map(|pair| {
             let certificate = CertificateDer::from_pem_file(&pair.cert).unwrap();
@@ -135,7 +135,7 @@ impl Authority {
 /// # Panics
 /// If a file cannot be written.
 #[expect(clippy::unwrap_used)]
-pub fn self_signed(dir: &Path, name: &str, spec: Wanted<'_>) -> Pair {
+pub fn self_signed(dir: &Path, name: &str, spec: CertificateOptions<'_>) -> CertAndKey {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = spec.params();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -143,8 +143,8 @@ pub fn self_signed(dir: &Path, name: &str, spec: Wanted<'_>) -> Pair {
 }
 
 #[expect(clippy::unwrap_used)]
-fn write_pair(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> Pair {
-    let pair = Pair {
+fn write_pair(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> CertAndKey {
+    let pair = CertAndKey {
         cert: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}-key.pem")),
     };
@@ -153,7 +153,7 @@ fn write_pair(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) 
     pair
 }
 
-impl Wanted<'_> {
+impl CertificateOptions<'_> {
     #[expect(clippy::unwrap_used)]
     fn params(&self) -> CertificateParams {
         let hosts = match self.host {

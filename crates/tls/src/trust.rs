@@ -59,7 +59,7 @@ tokio::task_local! {
 /// Restricts which of the trusted certificates are accepted: those with one of these names that
 /// have not been revoked. If there are no names, all names are accepted.
 #[derive(Debug, Clone, Default)]
-pub struct Allowed {
+pub struct AllowedCertificates {
     /// Allowed common names.
     pub common_names: Vec<String>,
     /// A certificate is also accepted if it is valid for one of these hosts.
@@ -69,7 +69,7 @@ pub struct Allowed {
     pub revoked: Option<RevocationFile>,
 }
 
-impl Allowed {
+impl AllowedCertificates {
     /// Whether no name is required, so that every trusted certificate is accepted unless revoked.
     #[must_use]
     pub fn is_everybody(&self) -> bool {
@@ -172,7 +172,10 @@ impl TrustStore {
     }
 
     /// Reads the revocation lists, if there are any.
-    fn with_revocation_lists(mut self, allowed: &Allowed) -> Result<TrustStore, TlsError> {
+    fn with_revocation_lists(
+        mut self,
+        allowed: &AllowedCertificates,
+    ) -> Result<TrustStore, TlsError> {
         if let Some(file) = &allowed.revoked {
             self.revocations = file.read(&self.certificates)?;
         }
@@ -418,14 +421,14 @@ macro_rules! handshake_signature_methods {
 pub(crate) struct ServerVerifier {
     /// `None` accepts any certificate.
     trusted: Option<TrustStore>,
-    allowed: Allowed,
+    allowed: AllowedCertificates,
     provider: Arc<CryptoProvider>,
 }
 
 impl ServerVerifier {
     pub(crate) fn new(
         trusted: Option<TrustStore>,
-        allowed: Allowed,
+        allowed: AllowedCertificates,
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier, TlsError> {
         Ok(ServerVerifier {
@@ -483,14 +486,14 @@ impl ServerCertVerifier for ServerVerifier {
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     trusted: TrustStore,
-    allowed: Allowed,
+    allowed: AllowedCertificates,
     provider: Arc<CryptoProvider>,
 }
 
 impl ClientVerifier {
     pub(crate) fn new(
         trusted: TrustStore,
-        allowed: Allowed,
+        allowed: AllowedCertificates,
         provider: Arc<CryptoProvider>,
     ) -> Result<ClientVerifier, TlsError> {
         Ok(ClientVerifier {

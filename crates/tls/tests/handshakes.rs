@@ -1,9 +1,9 @@
 //! Handshakes over real sockets: which clients and servers are accepted, and which errors the
 //! others get.
 //!
-//! An `Authority` is a test CA. It issues a `Pair`: the files of a certificate and its key.
-//! `Wanted` lists the properties of that certificate, which by default is valid for localhost, and
-//! for servers and clients.
+//! A `TestCa` is a test CA. It issues a `CertAndKey`: the files of a certificate and its key.
+//! `CertificateOptions` lists the properties of that certificate, which by default is valid for
+//! localhost, and for servers and clients.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -11,10 +11,11 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_tls::{
-    Allowed, Alpn, AnyStream, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
-    RevocationFile, ServerFiles, ServerTls, Version, cipher_suite, heard,
+    AllowedCertificates, Alpn, AnyStream, ClientFiles, ClientTls, Connector, FlagNames,
+    PeerCertificate, Protocols, RevocationFile, ServerFiles, ServerTls, Version, cipher_suite,
     internals::server_certificate_status,
-    testing::{Authority, Pair, Wanted, self_signed},
+    notify_on_first_byte,
+    testing::{CertAndKey, CertificateOptions, TestCa, self_signed},
 };
 use rustls::{
     ClientConfig, HandshakeKind, RootCertStore, ServerConfig,
@@ -31,13 +32,13 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const SERVER_FLAGS: Flags = Flags {
+const SERVER_FLAGS: FlagNames = FlagNames {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
     client_auth: "--client-cert-auth",
 };
-const CLIENT_FLAGS: Flags = Flags {
+const CLIENT_FLAGS: FlagNames = FlagNames {
     cert: "--cert",
     key: "--key",
     ca: "--cacert",
@@ -62,21 +63,21 @@ async fn spawn_server(tls: ServerTls) -> (String, JoinHandle<AcceptResult>) {
 }
 
 /// With a `trusted_ca`, the server requires client certificates.
-fn server_files(pair: &Pair, trusted_ca: Option<PathBuf>) -> ServerFiles {
+fn server_files(pair: &CertAndKey, trusted_ca: Option<PathBuf>) -> ServerFiles {
     ServerFiles {
         cert: pair.cert.clone(),
         key: pair.key.clone(),
         trusted_ca,
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         protocols: Protocols::default(),
         flags: SERVER_FLAGS,
     }
 }
 
-fn client_files(ca: &Authority, pair: Option<&Pair>) -> ClientFiles {
+fn client_files(ca: &TestCa, pair: Option<&CertAndKey>) -> ClientFiles {
     ClientFiles {
         ca: Some(ca.cert()),
-        allowed: Allowed::default(),
+        allowed: AllowedCertificates::default(),
         cert: pair.map(|pair| pair.cert.clone()),
         key: pair.map(|pair| pair.key.clone()),
         insecure_skip_verify: false,
@@ -97,9 +98,9 @@ async fn fetch_greeting(address: &str, files: ClientFiles) -> Result<String, Str
         .await
         .map_err(|error| error.to_string())?;
 
-    // With TLS 1.3, a client learns that it was rejected only at its first read. `heard` reports
-    // the result of that read.
-    let (mut stream, first_read) = heard(stream);
+    // With TLS 1.3, a client learns that it was rejected only at its first read.
+    // `notify_on_first_byte` reports the result of that read.
+    let (mut stream, first_read) = notify_on_first_byte(stream);
     let mut text = String::new();
     let read = stream.read_to_string(&mut text).await;
     first_read
@@ -111,16 +112,16 @@ async fn fetch_greeting(address: &str, files: ClientFiles) -> Result<String, Str
 
 struct Fixture {
     dir: TempDir,
-    ca: Authority,
-    other_ca: Authority,
-    server: Pair,
+    ca: TestCa,
+    other_ca: TestCa,
+    server: CertAndKey,
 }
 
 fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new(dir.path(), "ca");
-    let other_ca = Authority::new(dir.path(), "other-ca");
-    let server = ca.issue("server", Wanted::default());
+    let ca = TestCa::new(dir.path(), "ca");
+    let other_ca = TestCa::new(dir.path(), "other-ca");
+    let server = ca.issue("server", CertificateOptions::default());
     Fixture {
         dir,
         ca,
@@ -150,9 +151,9 @@ async fn handshake_succeeds_with_and_without_a_client_certificate() {
 
     let alice = ca.issue(
         "alice",
-        Wanted {
+        CertificateOptions {
             common_name: "alice",
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
     let (address, server_task) =
@@ -179,19 +180,19 @@ async fn invalid_server_certificates_are_rejected() {
     } = fixture();
     let expired = ca.issue(
         "expired",
-        Wanted {
+        CertificateOptions {
             expired: true,
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
     let wrong_host = ca.issue(
         "elsewhere",
-        Wanted {
+        CertificateOptions {
             host: Some("db.example"),
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
-    let foreign = other_ca.issue("foreign", Wanted::default());
+    let foreign = other_ca.issue("foreign", CertificateOptions::default());
 
     for (pair, expected) in [
         (&expired, "certificate has expired"),
@@ -231,12 +232,12 @@ async fn invalid_client_certificates_are_rejected() {
     } = fixture();
     let expired = ca.issue(
         "expired",
-        Wanted {
+        CertificateOptions {
             expired: true,
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
-    let foreign = other_ca.issue("foreign", Wanted::default());
+    let foreign = other_ca.issue("foreign", CertificateOptions::default());
 
     for (client, client_error, server_error) in [
         (
@@ -271,22 +272,22 @@ async fn invalid_client_certificates_are_rejected() {
 async fn directly_trusted_certificate_needs_no_ca() {
     let Fixture { dir, ca, .. } = fixture();
     let make_self_signed = |name, spec| self_signed(dir.path(), name, spec);
-    let valid = make_self_signed("good", Wanted::default());
+    let valid = make_self_signed("good", CertificateOptions::default());
     let expired = make_self_signed(
         "expired",
-        Wanted {
+        CertificateOptions {
             expired: true,
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
     let wrong_host = make_self_signed(
         "elsewhere",
-        Wanted {
+        CertificateOptions {
             host: Some("db.example"),
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
-    let other = make_self_signed("other", Wanted::default());
+    let other = make_self_signed("other", CertificateOptions::default());
 
     for (server_pair, trusted_by_client, client_pair, expected) in [
         (&valid, &valid, &valid, Ok("hello")),
@@ -335,7 +336,8 @@ async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
         server: pair,
         ..
     } = fixture();
-    let issued = Authority::not_a_ca(dir.path(), "leaf").issue("issued", Wanted::default());
+    let issued =
+        TestCa::not_a_ca(dir.path(), "leaf").issue("issued", CertificateOptions::default());
     let leaf = dir.path().join("leaf.pem");
 
     let client = ClientFiles {
@@ -369,8 +371,8 @@ async fn trusted_certificate_is_rejected_without_its_key() {
         server: pair,
         ..
     } = fixture();
-    let trusted = self_signed(dir.path(), "trusted", Wanted::default());
-    let attacker = self_signed(dir.path(), "thief", Wanted::default());
+    let trusted = self_signed(dir.path(), "trusted", CertificateOptions::default());
+    let attacker = self_signed(dir.path(), "thief", CertificateOptions::default());
     let provider = Arc::new(default_provider());
     let key = PrivateKeyDer::from_pem_file(&attacker.key).unwrap();
     let key = provider.key_provider.load_private_key(key).unwrap();
@@ -555,19 +557,19 @@ async fn only_allowed_names_are_accepted() {
     } = fixture();
     let node = ca.issue(
         "node",
-        Wanted {
+        CertificateOptions {
             common_name: "node",
             host: Some("node-1.example.com"),
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
-    let allow_host = |host: &'static str| Allowed {
+    let allow_host = |host: &'static str| AllowedCertificates {
         hosts: vec![host.try_into().unwrap()],
-        ..Allowed::default()
+        ..AllowedCertificates::default()
     };
-    let allow_name = |name: &str| Allowed {
+    let allow_name = |name: &str| AllowedCertificates {
         common_names: vec!["other".to_owned(), name.to_owned()],
-        ..Allowed::default()
+        ..AllowedCertificates::default()
     };
 
     for (allowed, is_accepted) in [
@@ -664,7 +666,7 @@ async fn revoked_certificates_are_rejected() {
         other_ca,
         server: pair,
     } = fixture();
-    let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, Wanted::default()));
+    let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, CertificateOptions::default()));
     let list = ca.revoke(&[&alice]);
 
     // Bob's certificate is also trusted itself, which does not help once it is revoked.
@@ -678,7 +680,7 @@ async fn revoked_certificates_are_rejected() {
     };
     let tls = ServerTls::load(files_with_list(&list)).unwrap();
     // Returns the client's result and the server's result.
-    let connect = async |client: &Pair| {
+    let connect = async |client: &CertAndKey| {
         let (address, server_task) = spawn_server(tls.clone()).await;
         let response = fetch_greeting(&address, client_files(&ca, Some(client))).await;
         (response, server_task.await.unwrap())
@@ -698,7 +700,7 @@ async fn revoked_certificates_are_rejected() {
 
     let (response, _) = connect(&bob).await;
     assert_eq!(response.unwrap(), "hello");
-    let foreign = other_ca.issue("foreign", Wanted::default());
+    let foreign = other_ca.issue("foreign", CertificateOptions::default());
     let (response, _) = connect(&foreign).await;
     assert_eq!(response.unwrap(), "hello", "its CA has no list");
 
@@ -725,7 +727,7 @@ async fn revoked_certificates_are_rejected() {
     // A server refuses to load a list that another CA has signed in the name of a trusted one, or a
     // file that is not a list.
     let elsewhere = tempfile::tempdir().unwrap();
-    let untrusted_list = Authority::new(elsewhere.path(), "ca").revoke(&[]);
+    let untrusted_list = TestCa::new(elsewhere.path(), "ca").revoke(&[]);
     for (list, expected) in [
         (
             &untrusted_list,
@@ -748,7 +750,7 @@ async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
     let texts = [&old, &new].map(|fixture| std::fs::read(fixture.ca.cert()).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
 
-    let revoked = old.ca.issue("lost", Wanted::default());
+    let revoked = old.ca.issue("lost", CertificateOptions::default());
     let mut files = server_files(&old.server, Some(trusted));
     files.allowed.revoked = Some(RevocationFile {
         flag: "--client-crl-file",
@@ -819,14 +821,14 @@ async fn renewed_files_are_reloaded() {
     // This overwrites the files of `pair` with an expired certificate and its key.
     ca.issue(
         "server",
-        Wanted {
+        CertificateOptions {
             expired: true,
-            ..Wanted::default()
+            ..CertificateOptions::default()
         },
     );
     let tls = ServerTls::load(server_files(&pair, None)).unwrap();
 
-    let renewed = ca.issue("renewed", Wanted::default());
+    let renewed = ca.issue("renewed", CertificateOptions::default());
     std::fs::copy(&renewed.cert, dir.path().join("server.pem")).unwrap();
     let fails_with = async |expected: &str| {
         let (address, server_task) = spawn_server(tls.clone()).await;
@@ -858,7 +860,7 @@ fn errors_name_the_flag_and_the_file() {
         server: pair,
         ..
     } = fixture();
-    let other = ca.issue("other", Wanted::default());
+    let other = ca.issue("other", CertificateOptions::default());
     let garbage = dir.path().join("garbage");
     std::fs::write(&garbage, "no certificate").unwrap();
     let missing = dir.path().join("missing");
@@ -871,7 +873,7 @@ fn errors_name_the_flag_and_the_file() {
         ServerTls::load(files).err().unwrap().to_string()
     };
     let display = |path: &PathBuf| path.display().to_string();
-    let Pair { cert, key } = &pair;
+    let CertAndKey { cert, key } = &pair;
 
     assert_eq!(
         load_error(&missing, key, None),
@@ -931,13 +933,13 @@ fn errors_name_the_flag_and_the_file() {
     );
 }
 
-fn revocation_list(path: PathBuf) -> Allowed {
-    Allowed {
+fn revocation_list(path: PathBuf) -> AllowedCertificates {
+    AllowedCertificates {
         revoked: Some(RevocationFile {
             flag: "--crl-file",
             path,
         }),
-        ..Allowed::default()
+        ..AllowedCertificates::default()
     }
 }
 
@@ -971,8 +973,8 @@ async fn open_connections_end_when_their_certificate_is_no_longer_accepted() {
         other_ca,
         server,
     } = fixture();
-    let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, Wanted::default()));
-    let carol = other_ca.issue("carol", Wanted::default());
+    let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, CertificateOptions::default()));
+    let carol = other_ca.issue("carol", CertificateOptions::default());
     let trusted = dir.path().join("trusted.pem");
     let texts = [ca.cert(), other_ca.cert()].map(|path| std::fs::read_to_string(path).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
@@ -1007,7 +1009,7 @@ async fn open_connections_end_when_their_certificate_is_no_longer_accepted() {
 async fn an_older_revocation_list_is_refused() {
     let fixture = fixture();
     let ca = &fixture.ca;
-    let alice = ca.issue("alice", Wanted::default());
+    let alice = ca.issue("alice", CertificateOptions::default());
     let older_list = std::fs::read(ca.revoke(&[])).unwrap();
     let path = ca.revoke(&[&alice]);
     let tls = ServerTls::load(ServerFiles {

@@ -6,7 +6,7 @@
 //! about a minute to compile, and would still lack the fields of later releases.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kv_process::{internals::escape_controls, time};
+use kv_process::{plain::escape_controls, time};
 use serde_json::Value;
 
 use crate::{

@@ -8,9 +8,7 @@ mod kubernetes;
 mod lines;
 mod protobuf;
 
-/// For the other crates of Quorate. It changes without notice.
-#[doc(hidden)]
-pub mod internals {
-    // `title` summarizes a Kubernetes object in one line.
-    pub use crate::{diff::diff, kubernetes::title, lines::render_kubernetes_object};
-}
+// `title` summarizes a Kubernetes object in one line.
+pub use diff::diff;
+pub use kubernetes::title;
+pub use lines::render_kubernetes_object;

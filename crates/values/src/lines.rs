@@ -2,7 +2,7 @@
 //! shown in base64.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kv_process::internals::escape_controls;
+use kv_process::plain::escape_controls;
 
 use crate::kubernetes;
 

@@ -45,7 +45,7 @@
 #[macro_use]
 mod planted;
 
-mod bit_flip;
+pub mod bit_flip;
 mod blocking;
 mod cache;
 mod correction;
@@ -54,7 +54,7 @@ mod error;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-mod incidents;
+pub mod incidents;
 mod index;
 mod names;
 mod newest_segment;
@@ -74,42 +74,27 @@ mod wal;
 mod watermark;
 mod writer;
 
+// A `BlockingHook` wraps calls that may block for a long time.
+pub use blocking::{BlockingHook, set_blocking_hook};
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
 // The size limit of a vote or a committed mark.
 pub use format::MAX_STATE_BYTES;
+pub use newest_segment::NewestSegmentTracker;
 // `Drive` selects who runs the writer: a thread of the log, or the caller. `Torn` describes an
 // incomplete write that a crash left at the end of the log.
 pub use options::{
     Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn,
 };
 pub use real_disk::RealDisk;
+// Here, a rewrite is the repair of a damaged log without any loss.
+pub use salvage::{
+    SalvagedLog, log_id,
+    repair::{RewriteError, RewritePlan},
+    salvage, salvage_with_id,
+};
 pub use types::{Entry, Position};
-pub use wal::Wal;
+// The watermark is a separate file that records how far the log is durable.
+pub use wal::{Wal, open_with_watermark};
 // The result of one step of the writer, for a caller that runs it.
 pub use writer::Driven;
-
-/// For the other crates of Quorate. Not public: it can change in any release.
-#[doc(hidden)]
-pub mod internals {
-    // A `BlockingHook` wraps calls that may block for a long time.
-    pub use crate::blocking::{BlockingHook, set_blocking_hook};
-    pub use crate::newest_segment::NewestSegmentTracker;
-    // Here, a rewrite is the repair of a damaged log without any loss.
-    pub use crate::salvage::repair::{RewriteError, RewritePlan};
-    pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
-    // The watermark is a separate file that records how far the log is durable.
-    pub use crate::wal::open_with_watermark;
-    // A sealed segment is deleted instead of recycled, which erases its entries.
-    pub use crate::wal::{has_sealed_segments, seal_segments};
-
-    /// A list of recent file errors, which a node reports in its status.
-    pub mod incidents {
-        pub use crate::incidents::{exists, record, record_if_failed, take_latest, warn};
-    }
-
-    /// Locates a single flipped bit from a CRC.
-    pub mod bit_flip {
-        pub use crate::bit_flip::{CRC32, CRC32C, find, flip};
-    }
-}

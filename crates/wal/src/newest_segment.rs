@@ -46,7 +46,6 @@ impl<D: Disk> NewestSegmentTracker<D> {
     }
 }
 
-#[doc(hidden)]
 impl<D: Disk> Disk for NewestSegmentTracker<D> {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()

@@ -70,27 +70,30 @@ pub fn open_with_watermark(
     Wal::open_with(disk, options, Some(watermark))
 }
 
-/// Begins to erase everything that has been written, which excludes requests that are still queued.
-/// Returns the index up to which the caller must purge the log, or `None` if the log is empty. The
-/// erasure is complete when [`has_sealed_segments`] returns false.
-///
-/// Blocks for a few syncs, and must not be called from a callback.
-///
-/// # Errors
-/// If the log is closed or has failed, or if the disk is full. A full disk does not stop the log.
-pub fn seal_segments(wal: &Wal) -> io::Result<Option<u64>> {
-    let shared = &wal.inner.shared;
-    let last_index = shared.writer.lock().seal_segments(&shared.state)?;
+impl Wal {
+    /// Begins to erase everything that has been written, which excludes requests that are still
+    /// queued. Returns the index up to which the caller must purge the log, or `None` if the log is
+    /// empty. The erasure is complete when [`Wal::has_sealed_segments`] returns false.
+    ///
+    /// Blocks for a few syncs, and must not be called from a callback.
+    ///
+    /// # Errors
+    /// If the log is closed or has failed, or if the disk is full. A full disk does not stop the
+    /// log.
+    pub fn seal_segments(&self) -> io::Result<Option<u64>> {
+        let shared = &self.inner.shared;
+        let last_index = shared.writer.lock().seal_segments(&shared.state)?;
 
-    // Wakes the writer, because the segments may be purged already.
-    wal.append(Vec::new(), |_| {});
-    Ok(last_index)
-}
+        // Wakes the writer, because the segments may be purged already.
+        self.append(Vec::new(), |_| {});
+        Ok(last_index)
+    }
 
-/// Whether a file that [`seal_segments`] has sealed since the log was opened is not yet durably
-/// deleted.
-pub fn has_sealed_segments(wal: &Wal) -> bool {
-    wal.inner.shared.state.lock().counters.has_sealed_segments
+    /// Whether a file that [`Wal::seal_segments`] has sealed since the log was opened is not yet
+    /// durably deleted.
+    pub fn has_sealed_segments(&self) -> bool {
+        self.inner.shared.state.lock().counters.has_sealed_segments
+    }
 }
 
 impl Wal {

@@ -1,7 +1,6 @@
 //! Gives each service a user of its own in the store.
 
-use example_service::Args;
-use example_service::internals::{Rights, Setup};
+use example_service::{Args, Rights, Setup};
 
 use crate::access::service_password;
 use crate::prefixes::{BOOKS, COPIES, LOANS, LOGIN, SECRETS, USERS};

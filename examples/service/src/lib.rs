@@ -45,12 +45,5 @@ pub use problem::Problem;
 pub use request_id::RequestId;
 pub use runtime::block_on;
 pub use service::{Args, Service, retry};
-// Hidden like `internals`, because this crate is never published and gets no new public items.
-#[doc(hidden)]
+pub use setup::{Rights, Setup};
 pub use visible::check_visible;
-
-/// For the examples. Not part of the public interface.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::setup::{Rights, Setup};
-}

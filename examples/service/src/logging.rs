@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use chrono::{SecondsFormat, Utc};
-use kv_process::{errln, internals::event_fields, plain};
+use kv_process::{errln, event_fields, plain};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tracing::level_filters::LevelFilter;
@@ -141,7 +141,7 @@ where
             fields,
         };
         let json = serde_json::to_string(&line).map_err(|_| fmt::Error)?;
-        // `plain::json` escapes the control characters that JSON allows in strings.
-        writeln!(out, "{}", plain::json(&json))
+        // `plain::escape_json_controls` escapes the control characters that JSON allows in strings.
+        writeln!(out, "{}", plain::escape_json_controls(&json))
     }
 }

@@ -9,7 +9,7 @@ use anyhow::Context;
 /// The program's error, or why the runtime cannot be started.
 pub fn block_on(program: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let worker_threads = None; // As many as the variable says, or else one per core.
-    let runtime = kv_process::internals::runtime(worker_threads);
+    let runtime = kv_process::runtime(worker_threads);
     runtime
         .context("cannot start the runtime")?
         .block_on(program)

@@ -101,7 +101,6 @@ pub struct Service {
     /// How long the balancer waits for a response.
     pub response_timeout: Duration,
     /// What the balancer speaks to the service, such as `http2` for gRPC. The default is HTTP/1.1.
-    #[doc(hidden)]
     pub protocol: Option<&'static str>,
     listen: SocketAddr,
     /// One task for each in-memory copy made by [`Service::live_copy`], which ends when the copy

@@ -1,6 +1,6 @@
 //! Rejects text that is not what it looks like, by the rule that the web app has for names.
 
-use kv_names::internals::{Name, NameError};
+use kv_names::{Name, NameError};
 
 use crate::Problem;
 

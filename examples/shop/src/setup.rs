@@ -13,8 +13,7 @@
 
 use std::path::Path;
 
-use example_service::internals::{Rights, Setup};
-use example_service::{Args, new_id};
+use example_service::{Args, Rights, Setup, new_id};
 use futures::future::try_join_all;
 use kv_client::{Client, DocumentError};
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
-use kv_process::internals::{EscapeControls, escape_controls};
+use kv_process::plain::{EscapeControls, escape_controls};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{

@@ -14,7 +14,7 @@ use super::{
     output::{new_table, print},
 };
 use kv_client::{Autopilot, AutopilotDecision, AutopilotMember};
-use kv_process::internals::{EscapeControls, escape_controls, escape_json_controls};
+use kv_process::plain::{EscapeControls, escape_controls, escape_json_controls};
 use kv_proto::internals::{PlannedChange, format_duration_ms, health_label};
 
 /// Commands about the cluster as a whole.

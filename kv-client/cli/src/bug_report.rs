@@ -98,7 +98,7 @@ impl Session {
         } else {
             format!(
                 "; none from {}",
-                kv_process::internals::join_with_and(&Vec::from_iter(missing_names))
+                kv_process::words::join_with_and(&Vec::from_iter(missing_names))
             )
         };
         let line = format!(
@@ -107,7 +107,7 @@ impl Session {
             file.display()
         );
         if !is_standard_output(file) {
-            let escaped_line = kv_process::internals::escape_controls(line);
+            let escaped_line = kv_process::plain::escape_controls(line);
             print(escaped_line + "\n")?;
         }
         Ok(Exit::Ok)

@@ -103,7 +103,7 @@ impl Session {
 
         if args.decode {
             for kv in &mut response.kvs {
-                if let Some(lines) = kv_values::internals::render_kubernetes_object(&kv.value) {
+                if let Some(lines) = kv_values::render_kubernetes_object(&kv.value) {
                     kv.value = lines.trim_end().to_owned().into();
                 }
             }

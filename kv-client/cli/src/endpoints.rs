@@ -4,7 +4,7 @@
 //! control characters.
 
 use futures::future::join_all;
-use kv_process::internals::{EscapeControls, escape_controls};
+use kv_process::plain::{EscapeControls, escape_controls};
 use kv_proto::etcdserverpb::{AlarmRequest, HashKvResponse, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;

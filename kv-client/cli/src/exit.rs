@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use kv_client::{Error, LeaseLoss};
-use kv_process::internals::escape_controls;
+use kv_process::plain::escape_controls;
 use kv_proto::internals::ErrorCode;
 
 use crate::hints::{connection_hint, rejection_hint};

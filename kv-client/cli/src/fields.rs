@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 use std::ops::Range;
 
-use kv_process::internals::EscapeControls;
+use kv_process::plain::EscapeControls;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{

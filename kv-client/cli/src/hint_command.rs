@@ -2,7 +2,7 @@
 //!
 //! They repeat the connection settings, even those from the environment, so that they reach the
 //! same cluster when they are pasted into another shell. They never contain a secret. Arguments are
-//! quoted with `shell::word`.
+//! quoted with `shell::shell_quote`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use kv_client::{internals::ZERO_KEY, prefix_end};
-use kv_process::internals::shell_quote;
+use kv_process::shell::shell_quote;
 use kv_proto::cluster::{Cluster, Problem};
 
 use crate::{caller::Caller, command_table, global::Global, program::NODE_PROGRAM, words};

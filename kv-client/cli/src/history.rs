@@ -6,9 +6,9 @@ use bytes::Bytes;
 use kv_client::{HistoryRequest, When};
 use kv_process::{
     errln,
-    internals::{escape_controls, join_with_and},
+    plain::escape_controls,
     time,
-    words::count,
+    words::{count, join_with_and},
 };
 use kv_proto::{
     history::{History, Revision},

@@ -2,7 +2,7 @@
 //! Keys, values and other bytes are base64, IDs are decimal numbers, and most zero fields are
 //! omitted.
 
-use kv_process::internals::escape_json_controls;
+use kv_process::plain::escape_json_controls;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, StatusResponse,

@@ -5,7 +5,7 @@ pub(crate) mod prune;
 use std::time::Duration;
 
 use clap::Subcommand;
-use kv_process::{errln, internals::EscapeControls, numbers};
+use kv_process::{errln, numbers, plain::EscapeControls};
 use kv_proto::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
     ResponseHeader,

@@ -144,7 +144,7 @@ impl Session {
             (Err(Error::LeaseLost(loss)), _) => Err(lost(loss)),
             // The command has run, and only its own exit code says whether it was successful.
             (Err(error), exit @ Exit::Program(_)) => {
-                let error = kv_process::internals::EscapeControls(error);
+                let error = kv_process::plain::EscapeControls(error);
                 errln!("others may have to wait until the lease ends: {error}");
                 Ok(exit)
             }

@@ -4,7 +4,7 @@
 //! keep their meaning and every member can be selected.
 
 use kv_client::Error;
-use kv_process::{errln, internals::parse_id};
+use kv_process::{errln, numbers::parse_id};
 use kv_proto::etcdserverpb::Member;
 
 use crate::{caller::Caller, commands::Session, exit::Failure, text::format_id};

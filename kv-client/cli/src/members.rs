@@ -3,8 +3,10 @@
 use clap::Subcommand;
 use kv_process::{
     errln,
-    internals::{EscapeControls, parse_id, shell_quote, trim_and_unquote},
-    numbers, shell,
+    numbers::{self, parse_id},
+    plain::EscapeControls,
+    settings::trim_and_unquote,
+    shell::{self, shell_quote},
 };
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
@@ -93,7 +95,7 @@ pub(crate) enum AlarmCommand {
     Disarm,
 }
 
-/// Reads a member ID in any form of [`numbers::id`].
+/// Reads a member ID in any form of [`numbers::parse_id`].
 pub(super) fn parse_member(text: &str) -> Result<u64, String> {
     parse_id(text)
         .ok_or_else(|| "expected a member ID in hexadecimal, such as 8e9e05c52164694d".to_owned())

@@ -24,7 +24,7 @@ use kv_core::{
     AuthMetadata, Copied as StandbyBatch, MetadataEntry, Parts as RecordBatcher, Record, Revision,
     StandbyChange,
 };
-use kv_process::{errln, internals::EscapeControls};
+use kv_process::{errln, plain::EscapeControls};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest, internals::ErrorCode};
 
 use self::source::{AuthStatus, SourceCluster, event_to_record};

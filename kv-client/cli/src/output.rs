@@ -7,7 +7,7 @@
 use std::io::IsTerminal;
 
 use comfy_table::{ContentArrangement, Table, presets};
-use kv_process::internals::{EscapeControls, escape_controls};
+use kv_process::plain::{EscapeControls, escape_controls};
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseOp, StatusResponse,
@@ -282,12 +282,12 @@ pub(super) fn member_lines(members: &[Member]) -> String {
 /// Writes to standard output. It is not an error if the reader closes it early, as in `| head`.
 pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
     // Keys and values can contain Unicode controls that change the direction of the text around
-    // them. For a terminal, `plain::json` replaces these with `\u` escapes, in any output format.
-    // Programs get the exact bytes.
+    // them. For a terminal, `plain::escape_json_controls` replaces these with `\u` escapes, in any
+    // output format. Programs get the exact bytes.
     let text_to_escape = str::from_utf8(out.as_ref())
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
-    let escaped = text_to_escape.map(kv_process::internals::escape_json_controls);
+    let escaped = text_to_escape.map(kv_process::plain::escape_json_controls);
     let bytes = escaped.as_ref().map_or(out.as_ref(), String::as_bytes);
 
     kv_process::output::print(bytes).map_err(|error| {

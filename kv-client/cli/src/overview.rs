@@ -13,7 +13,7 @@ use kv_client::Error;
 use kv_client::internals::{ClusterReport, cluster_report};
 use kv_process::{
     errln,
-    internals::{EscapeControls, escape_controls, escape_json_controls},
+    plain::{EscapeControls, escape_controls, escape_json_controls},
 };
 use kv_proto::diagnosis::Finding;
 use kv_proto::{

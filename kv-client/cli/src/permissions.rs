@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kv_client::{Client, Config, internals::ZERO_KEY, prefix_end};
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use kv_proto::{
     authpb::{Permission, permission::Type},
     etcdserverpb::{

@@ -35,7 +35,7 @@ pub(super) fn node_command() -> String {
     {
         program.set_file_name(NODE_PROGRAM);
     }
-    format!("{} node", kv_process::internals::shell_quote(&program))
+    format!("{} node", kv_process::shell::shell_quote(&program))
 }
 
 /// The name and value of an environment variable.

@@ -6,7 +6,7 @@ use clap::{ArgGroup, Subcommand};
 use kv_client::internals::{list_quotas, remove_quota, set_quota};
 use kv_process::{
     errln,
-    internals::{escape_controls, escape_json_controls},
+    plain::{escape_controls, escape_json_controls},
 };
 use kv_proto::internals::quotas::{QuotaEntry, QuotaLimits};
 use serde_json::{Value, json};

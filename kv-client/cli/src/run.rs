@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use futures::future::LocalBoxFuture;
 use kv_client::{Client, Error, prefix_end};
-use kv_names::internals::NAMES;
+use kv_names::NAMES;
 use kv_process::errln;
 use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request, internals::ErrorCode};
 use tracing::level_filters::LevelFilter;

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kv_backup::{Backup, internals::BackupOrigin};
-use kv_process::{errln, internals::EscapeControls};
+use kv_backup::{Backup, BackupOrigin};
+use kv_process::{errln, plain::EscapeControls};
 
 use super::{archive::ReadFlags, commands::CommandResult, exit::Failure, global::Global};
 use files::{append_extension, rename_durably};

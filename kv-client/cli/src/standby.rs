@@ -4,11 +4,8 @@
 use std::time::{Duration, Instant};
 
 use kv_archive::is_archive_url;
-use kv_core::{
-    StandbyChange,
-    internals::{Epoch, Lineage, Promotion},
-};
-use kv_process::{errln, internals::EscapeControls, time};
+use kv_core::{Epoch, Lineage, Promotion, StandbyChange};
+use kv_process::{errln, plain::EscapeControls, time};
 use kv_proto::{
     cluster::Standby as ReplicationState,
     copies::StandbyState,

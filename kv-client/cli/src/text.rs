@@ -8,7 +8,7 @@ use icu_properties::{
     CodePointMapData,
     props::{GeneralCategory, GeneralCategoryGroup},
 };
-use kv_process::internals::escape_controls;
+use kv_process::plain::escape_controls;
 use kv_proto::cluster::Cluster;
 use serde_json::Value;
 

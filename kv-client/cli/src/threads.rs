@@ -1,6 +1,6 @@
 //! The number of worker threads of a command.
 
-use kv_process::internals::configured_threads;
+use kv_process::configured_threads;
 
 use crate::args::{Action, Cli};
 

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use kv_client::{Client, Error};
-use kv_process::{errln, internals::escape_controls};
+use kv_process::{errln, plain::escape_controls};
 use kv_proto::cluster::Cluster;
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
 use kv_proto::internals::ErrorCode;

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::ArgAction;
 use kv_client::Config;
-use kv_process::{errln, internals::srv_urls};
+use kv_process::{errln, srv_urls};
 use tonic::codegen::http::HeaderValue;
 
 use super::{

@@ -1,6 +1,6 @@
 //! How a value has changed, for `history --diff` and previews.
 
-use kv_process::internals::escape_controls;
+use kv_process::plain::escape_controls;
 use kv_proto::rewrite::{Change, Data};
 
 /// A line diff of the old and new value, with each line prefixed by `indent`.
@@ -15,7 +15,7 @@ pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
     let mut diff = match (&change.diff, is_truncated) {
         (Some(diff), _) => diff.clone(),
         (None, true) if change.before == change.after => String::new(),
-        (None, _) => kv_values::internals::diff(bytes(&change.before), bytes(&change.after)),
+        (None, _) => kv_values::diff(bytes(&change.before), bytes(&change.after)),
     };
 
     if is_truncated && change.diff.is_none() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv_process::internals::{parse_id, strip_thousands_separators};
+use kv_process::numbers::{parse_id, strip_thousands_separators};
 
 /// Keys and values are bytes: arguments are used unchanged, whether they are UTF-8 or not.
 pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {

@@ -163,7 +163,7 @@ impl Session {
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     errln!(
                         "watch interrupted: {}; resuming as soon as a server is available",
-                        kv_process::internals::EscapeControls(reason)
+                        kv_process::plain::EscapeControls(reason)
                     );
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {

@@ -1,7 +1,7 @@
 //! Why an API call can fail, and which row of [`table`] its client gets in each case.
 
 use http::{HeaderMap, HeaderValue};
-use kv_core::{AuthError, StandbyError, internals::QuotaViolation};
+use kv_core::{AuthError, QuotaViolation, StandbyError};
 use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use kv_store::{EngineError, ReadError, StoreFault};
 use tonic::{Code, Status, metadata::MetadataMap};

@@ -16,8 +16,7 @@ use kv_proto::{
     internals::messages::{FUTURE_TIME, TIME_UNKNOWN},
     rewrite::Change,
 };
-use kv_store::internals::AmbiguousTime;
-use kv_store::{Around, Store, StoreFault};
+use kv_store::{AmbiguousTime, Around, Store, StoreFault};
 
 use super::{
     errors::ApiError,
@@ -271,7 +270,7 @@ fn describe_author(
 /// ask.
 async fn revisions_around(session: &Session, when: When) -> Result<Around, Problem> {
     session
-        .authorize_action("revision", kv_core::internals::AccessRequest::User)
+        .authorize_action("revision", kv_core::AccessRequest::User)
         .await?;
 
     let now_ms = session.node().unix_ms();
@@ -365,7 +364,7 @@ async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Resul
     }
 
     session
-        .authorize_action("revision", kv_core::internals::AccessRequest::User)
+        .authorize_action("revision", kv_core::AccessRequest::User)
         .await?;
     session.read_barrier().await?;
     // A watch may begin with the next revision.

@@ -1,6 +1,6 @@
 //! `--compatible-with`, which restricts a node to the formats that an earlier release can read.
 
-use kv_process::internals::trim_and_unquote;
+use kv_process::settings::trim_and_unquote;
 
 use super::ConfigError;
 use crate::{

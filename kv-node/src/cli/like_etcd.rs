@@ -10,10 +10,7 @@ mod yaml;
 use std::{collections::BTreeSet, ffi::OsString, io, path::Path, sync::LazyLock};
 
 use clap::{Arg, ArgAction, Args as _, Command};
-use kv_process::{
-    internals::{choose_raw_or_trimmed_path, trim_and_unquote},
-    settings,
-};
+use kv_process::settings::{self, choose_raw_or_trimmed_path, trim_and_unquote};
 
 use self::ignored::{EffectiveSettings, IgnoredSetting};
 use super::{Args, etcd_flags};

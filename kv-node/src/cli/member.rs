@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_process::{internals::trim_and_unquote, settings::doubts as trailing_text_warning};
+use kv_process::settings::{trailing_text_warning, trim_and_unquote};
 use kv_tls::address::Address;
 
 use super::{Args, ClusterState, ConfigError, persisted, similar_dirs};

@@ -15,7 +15,7 @@ use std::{
 };
 
 use kv_backup::{Founder, RESTORE_FILE};
-use kv_wal::internals::incidents::exists as exists_recording_io_errors;
+use kv_wal::incidents::exists as exists_recording_io_errors;
 
 use super::ConfigError;
 use crate::{

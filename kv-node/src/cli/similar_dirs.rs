@@ -7,10 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_process::{
-    internals::{choose_raw_or_trimmed_path, trim_and_unquote},
-    settings::has_contents,
-};
+use kv_process::settings::{choose_raw_or_trimmed_path, has_contents, trim_and_unquote};
 
 use super::{ConfigError, persisted::DATA_DIR_EXTENSION};
 use crate::data_dir::identity::DataDir;

@@ -86,7 +86,7 @@ impl HealthMonitor {
 
     fn sample(&self) -> ProgressSample {
         let log = self.wal.stats();
-        let (completed, is_pending) = kv_store::internals::write_progress(&self.store);
+        let (completed, is_pending) = self.store.write_progress();
         let flushed = self
             .raft
             .watch_log_progress()

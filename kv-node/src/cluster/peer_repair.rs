@@ -15,7 +15,7 @@ use futures::{Stream, stream::FuturesUnordered};
 use kv_core::Revision;
 use kv_store::{
     Store,
-    internals::repair::{self, RepairRecords, RevisionSpan},
+    repair::{self, RepairRecords, RevisionSpan},
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;

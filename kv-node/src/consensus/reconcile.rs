@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use kv_proto::peer::FetchSnapshotRequest;
 use kv_store::{SnapshotError, SnapshotHeader, Store};
 use kv_wal::Wal;

@@ -35,7 +35,7 @@ impl BootstrapFile {
             result => result?,
         };
 
-        match kv_input::internals::trim_and_unquote(&text).parse() {
+        match kv_input::trim_and_unquote(&text).parse() {
             Ok(count) if FOUNDER_COUNTS.contains(&count) => Ok(Some(count)),
             _ => Err(io::Error::other("it must contain a number from 1 to 7")),
         }

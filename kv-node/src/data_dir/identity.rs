@@ -15,9 +15,9 @@ use std::{
     sync::Arc,
 };
 
-use kv_backup::{RESTORE_FILE, internals::PendingRestore};
-use kv_process::internals::{deny_other_users, durable};
-use kv_wal::internals::incidents;
+use kv_backup::{PendingRestore, RESTORE_FILE};
+use kv_process::{durable, private::deny_other_users};
+use kv_wal::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -197,7 +197,7 @@ pub enum DirError {
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
          quorate snapshot restore {quoted_path} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
-        quoted_path = kv_process::internals::shell_quote(.0)
+        quoted_path = kv_process::shell::shell_quote(.0)
     )]
     Etcd(PathBuf),
     /// `snapshot restore` or `recover` has not finished filling the directory.

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

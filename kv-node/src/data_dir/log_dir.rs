@@ -19,8 +19,8 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use kv_process::{internals::durable, private};
-use kv_wal::internals::incidents::{exists, record_if_failed};
+use kv_process::{durable, private};
+use kv_wal::incidents::{exists, record_if_failed};
 
 /// The log in a data directory, or the link to it.
 pub(crate) const LOG_DIR: &str = "wal";

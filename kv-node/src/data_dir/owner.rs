@@ -4,7 +4,7 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use kv_process::private;
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 
 use super::log_dir;
 

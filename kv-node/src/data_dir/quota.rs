@@ -21,14 +21,11 @@ use std::{
     time::Duration,
 };
 
-use kv_core::{
-    AlarmKind,
-    internals::{has_implicit_leases, has_quotas, lease_usage, quota_memory_bytes},
-};
+use kv_core::AlarmKind;
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
 // These record file errors, which the node reports in its status.
-use kv_wal::internals::incidents::{exists, record_if_failed};
+use kv_wal::incidents::{exists, record_if_failed};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -138,7 +135,7 @@ impl SpaceMonitor {
 
     /// Whether there are prefix quotas, and writes must be checked against them.
     pub(crate) fn enforces_prefix_quotas(&self) -> bool {
-        self.store.with_state(has_quotas) && !self.are_prefix_quotas_suspended()
+        self.store.with_state(kv_core::State::has_quotas) && !self.are_prefix_quotas_suspended()
     }
 
     /// Whether prefix quotas are not enforced, because a member runs a release without them. Such a
@@ -149,7 +146,7 @@ impl SpaceMonitor {
 
     /// Whether any key is attached to its implicit lease.
     pub(crate) fn has_implicit_leases(&self) -> bool {
-        self.store.with_state(has_implicit_leases)
+        self.store.with_state(kv_core::State::has_implicit_leases)
     }
 
     pub(crate) fn set_cluster_version(&self, version: u32) {
@@ -208,13 +205,19 @@ impl SpaceMonitor {
     /// The bytes in use on disk, except those of leases without keys.
     fn counted_disk_bytes(&self) -> u64 {
         let on_disk = self.store.size().map_or(0, |size| size.used_bytes);
-        let keyless = self.store.with_state(lease_usage).without_keys;
+        let keyless = self
+            .store
+            .with_state(kv_core::State::lease_usage)
+            .without_keys;
         let recent = self.recent_keyless_leases.load(Ordering::Relaxed);
         on_disk.saturating_sub(keyless.max(recent) * LEASE_DISK_BYTES)
     }
 
     fn update_recent_keyless_leases(&self) {
-        let keyless = self.store.with_state(lease_usage).without_keys;
+        let keyless = self
+            .store
+            .with_state(kv_core::State::lease_usage)
+            .without_keys;
         // The maximum falls by an eighth at each check, so it halves in under three seconds.
         let decayed = self.recent_keyless_leases.load(Ordering::Relaxed) * 7 / 8;
         self.recent_keyless_leases
@@ -226,7 +229,7 @@ impl SpaceMonitor {
         let allowance = self.allowance();
         self.store.with_state(|state| {
             let memory_charge = allowance.counted_bytes(
-                memory_charge_bytes(quota_memory_bytes(state)),
+                memory_charge_bytes(state.quota_memory_bytes()),
                 self.quota_bytes,
             );
             memory_charge.max(state.live_bytes())
@@ -239,7 +242,7 @@ impl SpaceMonitor {
 
     /// The allowance that the store still needs.
     pub(crate) fn needed_allowance(&self) -> Allowance {
-        let charge = memory_charge_bytes(self.store.with_state(quota_memory_bytes));
+        let charge = memory_charge_bytes(self.store.with_state(kv_core::State::quota_memory_bytes));
         self.allowance().shrink_to_fit(charge, self.quota_bytes)
     }
 
@@ -394,7 +397,7 @@ fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
 /// # Errors
 /// When `statvfs` fails.
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
-    record_if_failed(dir, "examine", kv_store::internals::free_bytes(dir))
+    record_if_failed(dir, "examine", kv_store::free_bytes(dir))
 }
 
 /// The free disk space of a node: that of its store with the reserve, or of its log, which may have

@@ -9,7 +9,7 @@ use std::{fs, io, path::Path};
 
 use kv_process::private;
 // `record_if_failed` returns its result unchanged, and notes a disk error for the node's status.
-use kv_wal::internals::incidents::record_if_failed;
+use kv_wal::incidents::record_if_failed;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Earlier releases accept every name that begins with `store`.

@@ -11,10 +11,7 @@
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use kv_store::Store;
-use kv_wal::{
-    Disk, RealDisk, SyncObserver, Wal,
-    internals::{NewestSegmentTracker, open_with_watermark},
-};
+use kv_wal::{Disk, NewestSegmentTracker, RealDisk, SyncObserver, Wal, open_with_watermark};
 
 use super::identity::Identity;
 use crate::format::{self, FormatError, protocol::Formats};
@@ -212,14 +209,12 @@ pub(crate) fn open_store_with_options(
     options: kv_store::Options,
     new_format: u32,
 ) -> Result<Store, StorageError> {
-    Ok(kv_store::internals::open_for_repair(
-        dir, options, new_format,
-    )?)
+    Ok(Store::open_for_repair(dir, options, new_format)?)
 }
 
 /// Whether the log alone can rebuild a store. Reads all its entries.
 pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
-    let is_simulated = kv_store::internals::is_driven_by_caller(store);
+    let is_simulated = store.is_driven_by_caller();
     // A simulated store has no directory to set aside. The keys that a cluster has restored from a
     // backup are in no log entry.
     if is_simulated || identity.restored.is_some() || wal.purged().is_some() {
@@ -244,5 +239,5 @@ pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity
     }
 
     // A store that came from a snapshot can be ahead of the log.
-    last.index >= kv_store::internals::repair::known_applied_index(store)
+    last.index >= kv_store::repair::known_applied_index(store)
 }

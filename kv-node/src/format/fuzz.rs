@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use kv_core::{
-    Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, Put, Revision, State, Values,
-    internals::LogCommand,
+    Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, LogCommand, Put, Revision, State,
+    Values,
 };
 
 use crate::format::{self, Record, types::Attempt};

@@ -12,9 +12,9 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Alarm, AlarmKind, AuthMetadata, Command, Copied, Effects, KeyValue, LeaseExpire, LeaseTerm,
-    MetadataEntry, PasswordHash, Revision, Secret, Settings, Source, StandbyChange, State, User,
-    internals::{Amendment, LargeRevision, Lineage, LogCommand},
+    Alarm, AlarmKind, Amendment, AuthMetadata, Command, Copied, Effects, KeyValue, LargeRevision,
+    LeaseExpire, LeaseTerm, Lineage, LogCommand, MetadataEntry, PasswordHash, Revision, Secret,
+    Settings, Source, StandbyChange, State, User,
 };
 use kv_wal::Position;
 use serde::{Serialize, de::DeserializeOwned};
@@ -523,7 +523,7 @@ fn cluster_configs_and_large_copies_match_golden_file() {
             LogCommand::DerivingLeases {
                 command: Command::Put(kv_core::Put {
                     key: "k".into(),
-                    lease: kv_core::internals::ttl_request(60).unwrap(),
+                    lease: kv_core::ttl_request(60).unwrap(),
                     ..kv_core::Put::default()
                 }),
                 origin: None,
@@ -567,12 +567,12 @@ fn cluster_configs_and_large_copies_match_golden_file() {
 }
 
 fn quota_change_sample() -> Command {
-    let quota = kv_core::internals::Quota {
+    let quota = kv_core::Quota {
         prefix: "jobs/".into(),
         bytes_max: Some(100),
         keys_max: None,
     };
-    kv_core::internals::QuotaChange::Set(quota).to_command()
+    kv_core::QuotaChange::Set(quota).to_command()
 }
 
 /// A revision that deletes two existing keys of a standby, and one unknown key.

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn,
-    internals::{Amendment, LogCommand},
+    Amendment, Caller, Command, Compare, DeleteRange, LogCommand, Op, Origin, Put, Range, Txn,
 };
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 //! A *copy* is a standby's log entry with revisions of the primary, and their *authors* are the
 //! users and addresses that wrote them. `Amend` changes the cluster's replicated configuration.
 
-use kv_core::internals::LogCommand;
+use kv_core::LogCommand;
 
 /// The newest version that this build speaks. It is a literal because it sizes an array: with a
 /// call of `Formats::new` in its value, an optimized build fails with a cycle in the compiler.
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn new_store_has_the_newest_format() {
         let store = kv_store::Store::in_memory(kv_store::Options::default()).unwrap();
-        assert_eq!(kv_store::internals::format(&store), Formats::NEWEST.store);
+        assert_eq!(store.format(), Formats::NEWEST.store);
     }
 
     #[test]

@@ -7,15 +7,12 @@ use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, Recipients};
-use kv_backup::internals::LogTerms;
+use kv_backup::LogTerms;
 use kv_client::Client;
-use kv_core::{
-    Changes, Position, StandbyChange,
-    internals::{Role, role},
-};
-use kv_process::internals::contain_panics;
+use kv_core::{Changes, Position, Role, StandbyChange};
+use kv_process::panics::contain_panics;
 use kv_proto::copies::Copies;
-use kv_store::{HistoryError, Store, internals::retained};
+use kv_store::{HistoryError, Store, retained};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
@@ -115,7 +112,8 @@ impl Node {
         let store = self.store().clone();
         let read_ms = self.unix_ms();
         let read = spawn_blocking(move || {
-            let is_seeding = || matches!(store.with_state(role), Role::Seeding { .. });
+            let is_seeding =
+                || matches!(store.with_state(kv_core::State::role), Role::Seeding { .. });
             // Check before and after the read, because seeding can begin or end during it.
             let was_seeding = is_seeding();
             let changes = read_from_store(&store, from, CHANGE_BATCH_BYTES);

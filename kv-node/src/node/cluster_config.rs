@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use kv_archive::internals::ParentHistory;
+use kv_archive::ParentHistory;
 use kv_core::{
-    Caller, Command, Source, StandbyChange, StandbyError,
-    internals::{Amendment, Epoch, Lineage, LogCommand, Role},
+    Amendment, Caller, Command, Epoch, Lineage, LogCommand, Role, Source, StandbyChange,
+    StandbyError,
 };
 use tokio::time::Instant;
 
@@ -130,6 +130,12 @@ impl Node {
     /// The locally applied cluster configuration. It is never older than the state of the store.
     pub(crate) fn cluster_config(&self) -> AppliedClusterConfig {
         self.inner.cluster_config.borrow().clone()
+    }
+
+    /// The ID of the lineage in the cluster's configuration, once it has one.
+    pub(crate) fn recorded_lineage_id(&self) -> Option<u64> {
+        let config = self.cluster_config();
+        config.history.as_ref().map(|lineage| lineage.id)
     }
 
     /// Whether all members understand a cluster configuration.

@@ -1,6 +1,6 @@
 //! Feature gates, which keep a node from using features that other members do not support.
 
-use kv_core::{Outcome, internals::LogCommand};
+use kv_core::{LogCommand, Outcome};
 use tokio::time::Instant;
 
 use super::{Node, ProposeError};

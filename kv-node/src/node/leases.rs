@@ -5,13 +5,7 @@
 
 use std::cmp::Reverse;
 
-use kv_core::{
-    Caller,
-    internals::{
-        GRANTORS_MAX, Grantor, LeaseCounts, is_implicit_lease, lease_grants, lease_of_key,
-        lease_usage,
-    },
-};
+use kv_core::{Caller, GRANTORS_MAX, Grantor, LeaseCounts, is_implicit_lease};
 
 use super::Node;
 use crate::{format::protocol::Feature, telemetry::client_id::ClientId};
@@ -37,7 +31,8 @@ impl Node {
     /// The number of leases of each grantor in the whole cluster, largest first.
     pub(crate) fn lease_holders(&self) -> Vec<(ClientId, u64)> {
         let mut holders: Vec<_> = self.store().with_state(|state| {
-            lease_grants(state)
+            state
+                .lease_grants()
                 .by_grantor()
                 .map(|(grantor, leases)| (ClientId::from(grantor), leases.count))
                 .collect()
@@ -55,20 +50,23 @@ impl Node {
 
     /// Whether [`Node::admits_lease`] may reject any client.
     pub(crate) fn is_at_lease_limit(&self) -> bool {
-        self.store().with_state(lease_usage).without_keys >= self.keyless_leases_max()
+        self.store()
+            .with_state(kv_core::State::lease_usage)
+            .without_keys
+            >= self.keyless_leases_max()
     }
 
     /// Whether a put of this key with a TTL ends the key's implicit lease. It then adds no lease,
     /// so the limit must not stop an application that shares its address with one that leaks.
     pub(crate) fn replaces_lease(&self, key: &[u8]) -> bool {
-        let lease = self.store().with_state(|state| lease_of_key(state, key));
+        let lease = self.store().with_state(|state| state.lease_of_key(key));
         is_implicit_lease(lease, key) && self.may_use(Feature::BulkRevocation)
     }
 
     /// Whether this client may grant another lease.
     pub(crate) fn admits_lease(&self, caller: &Caller, address: &str) -> bool {
         let (cluster_leases, client_leases) = self.store().with_state(|state| {
-            let grants = lease_grants(state);
+            let grants = state.lease_grants();
             let grantor = Grantor::new(state.auth(), caller, address);
             (grants.total(), grants.counts_for(&grantor))
         });

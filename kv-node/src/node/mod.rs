@@ -18,9 +18,9 @@ use std::{
     time::Duration,
 };
 
-use kv_archive::internals::ParentHistory;
+use kv_archive::ParentHistory;
 use kv_core::{Alarm, AlarmKind, Caller, Command, Outcome, Source};
-use kv_store::{Store, StoreFault, internals::TimeResolver};
+use kv_store::{Store, StoreFault, TimeResolver};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;

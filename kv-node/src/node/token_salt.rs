@@ -9,7 +9,7 @@
 //! Earlier releases ignore the salt. While a member runs one, all use the unsalted secret, which
 //! that member accepts in any case.
 
-use kv_core::{Secret, internals::may_have_imported_secret};
+use kv_core::Secret;
 use tokio::time::Instant;
 
 use super::{Node, cluster_config::ConfigChangeError};
@@ -64,7 +64,8 @@ impl Node {
     }
 
     fn needs_token_salt(&self) -> bool {
-        self.store().auth(may_have_imported_secret) && self.may_use(Feature::TokenSalt)
+        self.store().auth(kv_core::Auth::may_have_imported_secret)
+            && self.may_use(Feature::TokenSalt)
     }
 
     fn shared_token_salt(&self) -> Option<Secret> {

@@ -7,13 +7,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_core::{
-    Command, Put, State,
-    internals::{
-        ExceededLimit, KeyUsage, QuotaStatus, QuotaViolation, lease_grants, lease_usage,
-        quota_statuses, quota_violation,
-    },
-};
+use kv_core::{Command, ExceededLimit, KeyUsage, Put, QuotaStatus, QuotaViolation, State};
 use kv_proto::usage::{Holder, Leases, PrefixQuota};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -54,7 +48,7 @@ impl Attribution {
         let mut quotas = node.store().with_state(|state| tracker.update(state));
         quotas.sort_by_key(|quota| Reverse((quota.rejection.is_some(), quota.percent())));
 
-        let lease_totals = node.store().with_state(lease_usage);
+        let lease_totals = node.store().with_state(State::lease_usage);
         let mut leases = Leases::default();
         leases.count = lease_totals.count;
         leases.without_keys = lease_totals.without_keys;
@@ -85,7 +79,7 @@ impl LeaseHolders {
         let mut with_keys = Vec::new();
         let mut without_keys = Vec::new();
         node.store().with_state(|state| {
-            for (grantor, leases) in lease_grants(state).by_grantor() {
+            for (grantor, leases) in state.lease_grants().by_grantor() {
                 let client = ClientId::from(grantor);
                 with_keys.push((client.clone(), leases.count - leases.without_keys));
                 without_keys.push((client, leases.without_keys));
@@ -180,7 +174,7 @@ impl QuotaTracker {
     fn update(&mut self, state: &State) -> Vec<QuotaReport> {
         let previous_reports = std::mem::take(&mut self.0);
 
-        for status in quota_statuses(state) {
+        for status in state.quota_statuses() {
             let prefix = status.quota.prefix.clone();
             let previous = previous_reports.get(&prefix);
             let previous_rejected_writes =
@@ -208,7 +202,7 @@ fn last_violation(state: &State, prefix: &Bytes) -> Option<QuotaViolation> {
         ..Put::default()
     });
     let since_revision = 0;
-    quota_violation(state, &put, since_revision)
+    state.quota_violation(&put, since_revision)
 }
 
 /// A limit at which a member has rejected requests in about the last minute.

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_process::{internals::escape_controls, words::count};
+use kv_process::{plain::escape_controls, words::count};
 use kv_proto::{
     diagnosis::Finding,
     internals::{

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Durat
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_process::internals::contain_panics;
+use kv_process::panics::contain_panics;
 use kv_proto::{cluster::Busy, copies::StandbyState, usage::Usage};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

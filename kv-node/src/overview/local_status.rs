@@ -13,7 +13,7 @@ use kv_proto::{
     internals::NodeReport,
 };
 use kv_serve::Clients;
-use kv_store::{Store, internals::skipped};
+use kv_store::Store;
 use kv_tls::internals::next_client_expiry;
 use kv_wal::Position;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -218,7 +218,7 @@ impl Overview {
             compacts_when_full: environment.compaction == Some(CompactionPolicy::WhenFull),
             kept_history: kept_history(node.store(), node.unix_ms()),
             uncompacted_revisions: if is_uncompacted {
-                block_in_place(|| skipped::count_kept_revisions(node.store()))
+                block_in_place(|| node.store().count_kept_revisions())
             } else {
                 0
             },

@@ -4,8 +4,8 @@
 //! that were deleted by mistake. So advice begins with a remedy that keeps all data, and mentions a
 //! compaction only together with its effect.
 
-use kv_core::internals::{KeyUsage, Quota};
-use kv_process::{internals::shell_quote, shell};
+use kv_core::{KeyUsage, Quota};
+use kv_process::shell::{self, shell_quote};
 
 /// Follows any mention of a compaction that has no revision.
 pub(crate) const COMPACTION_EFFECT: &str = "permanently discards the old values of all keys, so \

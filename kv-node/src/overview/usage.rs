@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_core::internals::{KeySize, WRITE_OVERHEAD_BYTES, quota_statuses, visit_key_sizes};
+use kv_core::{KeySize, WRITE_OVERHEAD_BYTES};
 use kv_proto::usage::{Holder, Rate, Size, Usage};
 use kv_store::Store;
 use tokio::{sync::Mutex, time::Instant};
@@ -124,7 +124,7 @@ impl KeySizeCache {
         let mut cached = self.0.lock().await;
         let revision = store.revision();
         let compacted_revision = store.compacted();
-        let quotas = store.with_state(quota_statuses).into_iter();
+        let quotas = store.with_state(kv_core::State::quota_statuses).into_iter();
         let quota_prefixes: Vec<Bytes> = quotas.map(|status| status.quota.prefix).collect();
 
         let started_at = Instant::now();
@@ -172,7 +172,7 @@ async fn scan(store: &Store, quota_prefixes: Vec<Bytes>) -> KeySizes {
     let mut next_key = Some(Bytes::new());
     while let Some(from) = next_key {
         next_key =
-            store.with_state(|state| visit_key_sizes(state, &from, KEYS_PER_SLICE, &mut count_key));
+            store.with_state(|state| state.visit_key_sizes(&from, KEYS_PER_SLICE, &mut count_key));
         tokio::task::yield_now().await;
     }
 

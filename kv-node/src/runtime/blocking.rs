@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use futures::future::BoxFuture;
-use kv_process::internals::{configured_threads, inherit_panic_handling};
+use kv_process::{configured_threads, panics::inherit_panic_handling};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::JoinError,

@@ -2,10 +2,7 @@
 //! them. The exception is renewals that do not go through the log, which only the leader counts,
 //! as in etcd.
 
-use kv_core::{
-    Outcome, Response,
-    internals::{LogCommand, WriteCounts},
-};
+use kv_core::{LogCommand, Outcome, Response, WriteCounts};
 use metrics::{Counter, Histogram};
 
 use super::catalog;

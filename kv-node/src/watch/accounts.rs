@@ -11,9 +11,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use kv_core::{
-    Auth, AuthCommand, Caller, Command, Outcome, Response, Secret, internals::LogCommand,
-};
+use kv_core::{Auth, AuthCommand, Caller, Command, LogCommand, Outcome, Response, Secret};
 use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_store::{HistoryError, StoreFault, internals::skipped};
+use kv_store::{HistoryError, StoreFault};
 
 use super::{
     Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest, LATE_BYTES,
@@ -478,7 +478,7 @@ impl Feed {
     /// have seen writes that this cluster lacks, and must read everything again.
     async fn end_watches_at_skipped_revisions(&mut self) -> Result<(), StoreFault> {
         let hub = self.hub.clone();
-        if !skipped::may_have_skipped(hub.store()) {
+        if !hub.store().may_have_skipped() {
             return Ok(());
         }
 
@@ -494,7 +494,7 @@ impl Feed {
         for (start, keys) in unchecked {
             // The semaphore is never closed.
             let _permit = hub.read_permits().acquire().await;
-            let end = block_in_place(|| skipped::end_of_skip_for_watch(hub.store(), start))?;
+            let end = block_in_place(|| hub.store().end_of_skip_for_watch(start))?;
             for key in keys {
                 if let Some(end) = end {
                     self.end_as_compacted(key, end);

@@ -1,6 +1,6 @@
 //! Prefix quotas: their routes, their metrics, and the error of a write that exceeds one.
 
-use kv_core::internals::{PREFIX_BYTES_MAX, QUOTA_ROLE};
+use kv_core::{PREFIX_BYTES_MAX, QUOTA_ROLE};
 use kv_proto::{
     etcdserverpb::PutRequest,
     v3lockpb::{LockRequest, lock_client::LockClient},

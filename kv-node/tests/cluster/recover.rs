@@ -97,7 +97,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     assert!(test_node.node.store().revision() > revision + 1_000_000_000);
     test_node.put("after", "2").await;
     // The steps of --compact-when-full are a fraction of this number.
-    let kept_revisions = kv_store::internals::skipped::count_kept_revisions(test_node.node.store());
+    let kept_revisions = test_node.node.store().count_kept_revisions();
     assert_eq!(kept_revisions, revision.unsigned_abs() + 1);
     test_node.stop().await;
 

@@ -2,8 +2,7 @@
 //! node to the formats and features of an older release.
 
 use kv_node::{Formats, run_node};
-use kv_process::internals::format_with_causes;
-use kv_store::internals::format as store_format;
+use kv_process::words::format_with_causes;
 
 use crate::common::{
     Launcher, TestNode, find_leader, start_with_env, stop_all, wait_until, wait_until_ready,
@@ -144,7 +143,7 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     assert!(
         nodes
             .iter()
-            .all(|test_node| store_format(test_node.node.store()) == 3)
+            .all(|test_node| test_node.node.store().format() == 3)
     );
 
     // Once no member has the flag, all stores are upgraded.
@@ -153,7 +152,7 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     wait_until("all stores have changed", || {
         nodes
             .iter()
-            .all(|test_node| store_format(test_node.node.store()) == Formats::NEWEST.store)
+            .all(|test_node| test_node.node.store().format() == Formats::NEWEST.store)
     })
     .await;
     assert_eq!(nodes[2].get("key").await.unwrap(), "kept");

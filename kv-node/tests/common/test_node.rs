@@ -6,7 +6,7 @@ use kv_core::{
     Command, Compare, CompareResult, CompareTarget, KeyValue, Op, Put, Range, Response, Txn,
 };
 use kv_node::{Env, Node, ProposeError, ReadBarrierError, Running, Settings, run_node};
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use tokio::time::Instant;
 
 use super::{Machine, POLL_INTERVAL, TEST_TIMEOUT, static_bootstrap, wait_until};

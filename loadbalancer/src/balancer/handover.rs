@@ -20,7 +20,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net as unix;
 use std::time::Duration;
 
-use kv_serve::{Port, internals::set_has_successor};
+use kv_serve::Port;
 use kv_tls::{ServerTls, internals::requires_client_certificate};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -148,7 +148,7 @@ impl Offer {
             .is_some()
         {
             succession.replaced.cancel();
-            set_has_successor(&port.clients);
+            port.clients.set_has_successor();
             port.stop.cancel();
         }
     }

@@ -95,7 +95,7 @@ impl BoundPort {
     }
 
     fn bind(flag: &'static str, addr: SocketAddr, handover: Handover) -> io::Result<BoundPort> {
-        let listener = kv_serve::internals::bind(addr)?;
+        let listener = kv_serve::bind(addr)?;
         let address = listener.local_addr()?;
 
         let offer = match (handover != Handover::Disabled).then(|| Offer::new(&listener)) {

@@ -15,7 +15,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_tls::{Alpn, Heard as FirstReadObserver, Stream, internals::notify_on_first_byte};
+use kv_tls::{Alpn, Heard as FirstReadObserver, Stream, notify_on_first_byte};
 use tokio::time::timeout_at;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;

@@ -4,10 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use kv_tls::{
-    ClientFiles, ClientTls, TlsError,
-    internals::{AllowedCertificates, FlagNames},
-};
+use kv_tls::{AllowedCertificates, ClientFiles, ClientTls, FlagNames, TlsError};
 
 use crate::check;
 use crate::services::ParsedAnnouncement;

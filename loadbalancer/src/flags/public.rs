@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use kv_tls::{ServerFiles, ServerTls, TlsError, internals::FlagNames};
+use kv_tls::{FlagNames, ServerFiles, ServerTls, TlsError};
 
 /// Enough for a school class behind one address to send a form at once.
 const PUBLIC_WRITES_PER_MINUTE: u32 = 30;

@@ -5,8 +5,8 @@
 use std::path::PathBuf;
 
 use kv_tls::{
-    ClientFiles, ClientTls, RevocationFile, ServerFiles, ServerName, ServerTls, TlsError,
-    internals::{AllowedCertificates, FlagNames},
+    AllowedCertificates, ClientFiles, ClientTls, FlagNames, RevocationFile, ServerFiles,
+    ServerName, ServerTls, TlsError,
 };
 
 use crate::upstream::seed::Seed;

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_process::internals::{EscapeControls, escape_controls};
+use kv_process::plain::{EscapeControls, escape_controls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@
 
 use std::fmt::Display;
 
-use kv_serve::internals::MetricInfo;
+use kv_serve::MetricInfo;
 use metrics::{Key, Label};
 use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{

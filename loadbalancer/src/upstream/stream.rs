@@ -16,7 +16,7 @@ use futures::FutureExt;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
 use http_body::{Body, Frame};
-use kv_process::internals::contain_panics;
+use kv_process::panics::contain_panics;
 use kv_proto::{internals::is_unprocessed_after_goaway, was_refused};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 use kv_tls::{
-    ServerFiles, ServerTls,
-    internals::{CertAndKey, CertificateOptions, FlagNames, TestCa},
+    FlagNames, ServerFiles, ServerTls,
+    testing::{CertAndKey, CertificateOptions, TestCa},
 };
 use loadbalancer::{AccessLog, Format, Kind, Settings};
 

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_tls::{
-    Alpn, ClientFiles, ClientTls, Connector, Protocols, ServerFiles, ServerTls,
-    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
+    AllowedCertificates, Alpn, ClientFiles, ClientTls, Connector, FlagNames, Protocols,
+    ServerFiles, ServerTls,
+    testing::{CertAndKey, CertificateOptions, TestCa},
 };
 use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,9 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate_checkers::{
-    history::{Answer, Compare, Keys, Op, Outcome, Record, Reply, Request, Txn},
-    internals::RecordedCondition,
+use quorate_checkers::history::{
+    Answer, Compare, Keys, Op, Outcome, Record, RecordedCondition, Reply, Request, Txn,
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

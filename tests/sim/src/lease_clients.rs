@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_checkers::{
-    history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Txn},
-    internals::RecordedCondition,
+use quorate_checkers::history::{
+    Answer, Compare, Keys, Op, Outcome, RecordedCondition, Reply, Request, Txn,
 };
 
 use tokio::time::sleep;

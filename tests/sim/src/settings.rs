@@ -65,7 +65,7 @@ impl ExternalStorage {
     }
 
     fn attach_object_store(&self, archive: &mut Archive, host: Host) {
-        kv_archive::internals::replace_store(archive, (self.object_store_factory)(host));
+        archive.replace_store((self.object_store_factory)(host));
     }
 }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{
     Answer, Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::{internals::key_and_range_end, wire};
+use quorate_checkers::wire::{self, key_and_range_end};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};

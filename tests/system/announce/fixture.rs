@@ -50,7 +50,7 @@ impl AnnounceFixture {
     /// Starts a bash script in the folder of the test, with `quorate` and the Python programs on
     /// its paths, and the cluster in `ETCDCTL_ENDPOINTS`.
     pub(super) fn spawn_script(&self, name: &str, script: &str) -> Process {
-        let quoted = |path: &Path| kv_process::internals::shell_quote(path);
+        let quoted = |path: &Path| kv_process::shell::shell_quote(path);
         let script = format!(
             "cd {}\nexport PATH={}:{}:$PATH PYTHONPATH={} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1\n\
              export HOME=$PWD ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",

@@ -4,7 +4,7 @@
 //! A `Site` is one cluster with a client, and `copies` is the status of its archive and standby. A
 //! timeline's `successor` file is the fence, which says that another cluster has taken over.
 
-use kv_core::internals::SkipTarget;
+use kv_core::SkipTarget;
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quorate_path};
 

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use kv_archive::{ArchiveError, Digest, Head, Point, Shipped, Shipper, internals::WriterIdentity};
-use kv_core::{Command, Compact, internals::Lineage};
+use kv_archive::{ArchiveError, Digest, Head, Point, Shipped, Shipper, WriterIdentity};
+use kv_core::{Command, Compact, Lineage};
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_archive::{ArchiveError, Cluster, Digest, internals::WriterIdentity};
+use kv_archive::{ArchiveError, Cluster, Digest, WriterIdentity};
 use kv_backup::etcd;
 use kv_core::{
     AuthCommand, Caller, Changes, Command, DeleteRange, LeaseGrant, LeaseRevoke, Position, Put,

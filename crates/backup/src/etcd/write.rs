@@ -2,7 +2,7 @@
 
 use kv_core::{
     AuthMetadata, Authorship, KeyValue, MetadataEntry, PasswordHash, Permission, PermissionKind,
-    Record, Revision, User, internals::SkipTarget,
+    Record, Revision, SkipTarget, User,
 };
 use kv_proto::{authpb, mvccpb};
 use prost::Message;

@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use kv_process::{
-    child::{NodeFlags, Program, Restartable},
-    internals::KILL_WITH_PARENT_PREFIX,
-};
+use kv_process::child::{KILL_WITH_PARENT_PREFIX, NodeFlags, Program, Restartable};
 
 use super::{
     clock::FakeClock,

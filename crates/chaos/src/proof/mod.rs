@@ -65,20 +65,12 @@ enum RoundOutcome {
 }
 
 /// Puts load on a cluster and checks what its clients observe, until the future is dropped. `nodes`
-/// are the names of the nodes and their client URLs, `http://…`.
+/// are the names of the nodes and their client URLs, `http://…`. `proof` gets the totals so far,
+/// and `skip_reason` the reason whenever a round is skipped.
 ///
 /// # Errors
 /// If a client cannot be created.
 pub async fn prove(
-    nodes: watch::Receiver<Vec<(String, String)>>,
-    proof: &watch::Sender<Proof>,
-) -> anyhow::Result<()> {
-    let ignored_skip_reason = watch::Sender::new(None);
-    run_rounds(nodes, proof, &ignored_skip_reason).await
-}
-
-/// Like [`prove`]. `skip_reason` gets the reason whenever a round is skipped.
-pub(crate) async fn run_rounds(
     nodes: watch::Receiver<Vec<(String, String)>>,
     proof: &watch::Sender<Proof>,
     skip_reason: &watch::Sender<Option<Disturbance>>,

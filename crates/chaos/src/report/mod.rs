@@ -13,8 +13,10 @@ use std::path::Path;
 
 use anyhow::Context;
 use kv_process::{outln, words};
-use quorate_checkers::history::{self, Record};
-use quorate_checkers::internals::{BALANCER_ENDPOINT, OutsideWrites};
+use quorate_checkers::{
+    BALANCER_ENDPOINT, OutsideWrites,
+    history::{self, Record},
+};
 use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, header, redirect};
 
 use super::history::VisitOutcome;

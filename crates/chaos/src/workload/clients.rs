@@ -7,9 +7,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_checkers::{
-    history::{Compare, Keys, Op, OpReply, Outcome, Reply, Request, Txn, TxnReply},
-    internals::RecordedCondition,
+use quorate_checkers::history::{
+    Compare, Keys, Op, OpReply, Outcome, RecordedCondition, Reply, Request, Txn, TxnReply,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;

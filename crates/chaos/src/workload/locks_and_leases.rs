@@ -10,11 +10,10 @@ use kv_client::internals::lock_with_lease;
 use kv_client::{Client, Error, MutexGuard};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kv_proto::mvccpb::KeyValue;
-use quorate_checkers::wire;
-use quorate_checkers::{
-    history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Txn},
-    internals::RecordedCondition,
+use quorate_checkers::history::{
+    Answer, Compare, Keys, Op, Outcome, RecordedCondition, Reply, Request, Txn,
 };
+use quorate_checkers::wire;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 

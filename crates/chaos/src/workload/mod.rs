@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use kv_client::Client;
 use quorate_checkers::{
-    history::{Keys, Outcome, Request},
-    internals::{ANY_ENDPOINT, BALANCER_ENDPOINT},
+    BALANCER_ENDPOINT,
+    history::{ANY_ENDPOINT, Keys, Outcome, Request},
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -6,9 +6,10 @@ use kv_client::{Client, Error, Watch, WatchItem};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{self, event::EventType};
 use quorate_checkers::{
-    history::{Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse},
-    internals::{ANY_ENDPOINT, key_and_range_end},
-    wire::{key_value as to_history_key_value, text as to_text},
+    history::{
+        ANY_ENDPOINT, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse,
+    },
+    wire::{key_and_range_end, key_value as to_history_key_value, text as to_text},
 };
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-use super::{
-    Compare, KeyValue, Keys, Op, Outcome, Record, Reply, Request, Test as RecordedCondition, Txn,
-};
+use super::{Compare, KeyValue, Keys, Op, Outcome, Record, RecordedCondition, Reply, Request, Txn};
 
 /// A longer list is cut off after this many items.
 const LIST_ITEMS_MAX: usize = 8;

@@ -54,20 +54,20 @@ mod request;
 pub use file::{Error, read, write};
 // An `Answer` is a whole response: its revision, and a `Reply` with the content.
 pub use reply::{Answer, Event, KeyValue, OpReply, Reply, TxnReply, WatchEnd, WatchResponse};
-// A `Test` is the property of a key that a `Compare` checks for equality.
-pub use request::{Compare, Keys, Op, Request, Test, Txn};
+// A `RecordedCondition` is the property of a key that a `Compare` checks for equality.
+pub use request::{Compare, Keys, Op, RecordedCondition, Request, Txn};
 
 use serde::{Deserialize, Serialize};
 
 /// The endpoint of a client that can use any node.
-pub const ANY: &str = "any";
+pub const ANY_ENDPOINT: &str = "any";
 
 /// One operation of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// A number that identifies the client within the run.
     pub client: u32,
-    /// The name of the node that received the request, as shown in reports; or [`ANY`].
+    /// The name of the node that received the request, as shown in reports; or [`ANY_ENDPOINT`].
     pub endpoint: String,
     /// When the request was sent, in nanoseconds since the run began.
     pub start_ns: u64,

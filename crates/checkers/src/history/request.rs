@@ -193,13 +193,13 @@ pub struct Compare {
     /// The key.
     pub key: String,
     /// The expected property.
-    pub is: Test,
+    pub is: RecordedCondition,
 }
 
 /// The property of a key to compare for equality.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Test {
+pub enum RecordedCondition {
     /// The value.
     Value(String),
     /// Number of writes since the key was created.

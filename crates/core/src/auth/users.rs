@@ -134,6 +134,14 @@ impl Auth {
         self.settings.secret.as_ref()
     }
 
+    /// Whether the secret that signs tokens may have been derived from an imported backup.
+    ///
+    /// Every import invalidates older tokens by raising [`crate::Settings::valid_from`] above 0. So
+    /// does disabling authentication, and the two cannot be told apart later.
+    pub fn may_have_imported_secret(&self) -> bool {
+        self.is_enabled() && self.valid_from() > 0
+    }
+
     /// Tokens issued before this auth revision are invalid.
     pub(crate) fn valid_from(&self) -> u64 {
         self.settings.valid_from

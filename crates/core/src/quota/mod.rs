@@ -5,7 +5,7 @@
 //! Usage is not stored: it is derived from the key index, and therefore cannot drift.
 //!
 //! Releases without quotas would accept a write that this one rejects. Quotas therefore only apply
-//! to [`crate::internals::LogCommand::WithQuotas`], which those releases cannot decode.
+//! to [`crate::LogCommand::WithQuotas`], which those releases cannot decode.
 
 mod definition;
 mod table;

@@ -244,7 +244,7 @@ impl QuotaTable {
         statuses.collect()
     }
 
-    /// See [`crate::internals::rejected_write_bytes`].
+    /// See [`crate::State::rejected_write_bytes`].
     pub(crate) fn rejected_write_bytes(&self, prefix: &[u8], compacted: i64) -> Option<u64> {
         let (compacted_then, bytes) = self.0[self.search(prefix).ok()?].last_rejected_bytes?;
         (compacted_then == compacted).then_some(bytes)

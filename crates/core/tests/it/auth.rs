@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, AuthCommand, AuthError, Caller, Command, Compare, CompareResult, CompareTarget,
-    DeleteRange, Error, KeyRange, LeaseKeys, Op, Outcome, PasswordHash, Permission, PermissionKind,
-    PermissionRange, Put, Range, Request, Secret, State, Txn,
+    AccessRequest, Auth, AuthCommand, AuthError, Caller, Command, Compare, CompareResult,
+    CompareTarget, DeleteRange, Error, KeyRange, LeaseKeys, Op, Outcome, PasswordHash, Permission,
+    PermissionKind, PermissionRange, Put, Range, Secret, State, Txn,
 };
 use proptest::prelude::*;
 
@@ -664,7 +664,7 @@ proptest! {
             range @ Op::Range(_) => Command::Txn(Txn { success: vec![range], ..Txn::default() }),
         };
         let authorize =
-            |caller: &Caller| auth.check(caller, Request::Command(&command), &sample_leases());
+            |caller: &Caller| auth.check(caller, AccessRequest::Command(&command), &sample_leases());
 
         prop_assert_eq!(authorize(&alice).is_ok(), expected, "{:?}", command);
         prop_assert_eq!(authorize(&Caller::Anonymous), Err(AuthError::UserEmpty));
@@ -679,7 +679,7 @@ proptest! {
         let mut fixture = Fixture::with_auth_enabled(&[permission(PermissionKind::ReadWrite, b"\0", b"\0")]);
         let alice = fixture.log_in("alice");
         let txn = Txn { success: vec![op], ..Txn::default() };
-        let authorize = |fixture: &Fixture| fixture.state.authorize(&alice, Request::Command(&Command::Txn(txn.clone())));
+        let authorize = |fixture: &Fixture| fixture.state.authorize(&alice, AccessRequest::Command(&Command::Txn(txn.clone())));
 
         let before = authorize(&fixture);
         fixture.apply_auth(revoke_role("alice", "r")).expect("revoked");

@@ -6,12 +6,10 @@
 
 use std::net::Ipv4Addr;
 
-use kv_core::internals::{
-    GRANTORS_MAX, Grantor, LogCommand, derived_ttl_s, implicit_lease_id, lease_grants,
-    lease_of_key, lease_usage, quota_memory_bytes, raise_requested_ttls, ttl_request,
-};
 use kv_core::{
-    Caller, Command, DeleteRange, Effects, Error, LeaseExpire, LeaseGrant, Op, Put, State, Txn,
+    Caller, Command, DeleteRange, Effects, Error, GRANTORS_MAX, Grantor, LeaseExpire, LeaseGrant,
+    LogCommand, Op, Put, State, Txn, derived_ttl_s, implicit_lease_id, raise_requested_ttls,
+    ttl_request,
 };
 
 use crate::memory_store::MemoryStore;
@@ -94,13 +92,13 @@ fn only_an_empty_implicit_lease_counts_as_replaced() {
     for id in [explicit, shared, replaced, current] {
         fixture.put("k", id);
     }
-    assert!(lease_grants(&fixture.state).replaced().eq([replaced]));
-    assert_eq!(lease_usage(&fixture.state).without_keys, 3);
+    assert!(fixture.state.lease_grants().replaced().eq([replaced]));
+    assert_eq!(fixture.state.lease_usage().without_keys, 3);
 
     // A lease that receives a key again no longer counts as replaced.
     fixture.put("late", replaced);
-    assert_eq!(lease_grants(&fixture.state).replaced().count(), 0);
-    assert_eq!(lease_grants(&fixture.state).total().replaced, 0);
+    assert_eq!(fixture.state.lease_grants().replaced().count(), 0);
+    assert_eq!(fixture.state.lease_grants().total().replaced, 0);
 }
 
 #[test]
@@ -201,7 +199,7 @@ fn each_put_with_a_ttl_replaces_the_lease_of_its_key() {
     for _ in 0..3 {
         fixture.apply(&deriving(Command::Put(put_with_ttl("k", 60))));
 
-        let lease = lease_of_key(&fixture.state, b"k");
+        let lease = fixture.state.lease_of_key(b"k");
         assert_eq!(derived_ttl_s(lease, b"k"), Some(60));
         assert!(fixture.state.lease_ends().eq([(CLOCK_MS + 60_000, lease)]));
         assert!(!earlier_leases.contains(&lease));
@@ -209,7 +207,7 @@ fn each_put_with_a_ttl_replaces_the_lease_of_its_key() {
     }
 
     let client = Grantor::Address(CLIENT_ADDRESS.parse().unwrap());
-    assert_eq!(lease_grants(&fixture.state).counts_for(&client).count, 1);
+    assert_eq!(fixture.state.lease_grants().counts_for(&client).count, 1);
 }
 
 #[test]
@@ -251,12 +249,12 @@ fn a_derived_lease_never_takes_an_id_that_is_in_use() {
     let put = deriving(Command::Put(put_with_ttl("k", 60)));
     let mut undisturbed = Fixture::default();
     undisturbed.apply(&put);
-    let taken = lease_of_key(&undisturbed.state, b"k");
+    let taken = undisturbed.state.lease_of_key(b"k");
 
     let mut fixture = Fixture::default();
     fixture.grant(taken, NO_ADDRESS);
     fixture.apply(&put);
-    assert_ne!(lease_of_key(&fixture.state, b"k"), taken);
+    assert_ne!(fixture.state.lease_of_key(b"k"), taken);
 }
 
 #[test]
@@ -313,13 +311,13 @@ fn grantors_are_bounded_and_forgotten_with_their_leases() {
         );
     }
 
-    let grants = lease_grants(&fixture.state);
+    let grants = fixture.state.lease_grants();
     // The five grantors above the limit share the additional entry `Unknown`.
     assert_eq!(grants.by_grantor().count(), GRANTORS_MAX + 1);
     assert_eq!(grants.counts_for(&Grantor::Unknown).count, 5);
     // Leases without keys do not count towards the store's quota.
-    assert_eq!(quota_memory_bytes(&fixture.state), 0);
+    assert_eq!(fixture.state.quota_memory_bytes(), 0);
 
     assert!(fixture.revoke_all(None).is_empty());
-    assert_eq!(lease_grants(&fixture.state).by_grantor().count(), 0);
+    assert_eq!(fixture.state.lease_grants().by_grantor().count(), 0);
 }

@@ -195,8 +195,7 @@ impl Fixture {
         }
         let restored = restorer.finish(self.state.revision(), self.state.compacted())?;
 
-        let memory_bytes = kv_core::internals::memory_bytes;
-        prop_assert_eq!(memory_bytes(&self.state), memory_bytes(&restored));
+        prop_assert_eq!(self.state.memory_bytes(), restored.memory_bytes());
         Ok(())
     }
 

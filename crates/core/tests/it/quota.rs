@@ -4,13 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::internals::{
-    ExceededLimit, KeyUsage, LogCommand, PREFIX_BYTES_MAX, QUOTAS_MAX, Quota, QuotaChange,
-    QuotaChangeError, WRITE_OVERHEAD_BYTES, check_quota_change, prefix_usage, quota_statuses,
-    quota_violation,
-};
 use kv_core::{
-    Command, Compact, DeleteRange, Effects, Error, Op, Outcome, Put, Record, State, Txn, prefix_end,
+    Command, Compact, DeleteRange, Effects, Error, ExceededLimit, KeyUsage, LogCommand, Op,
+    Outcome, PREFIX_BYTES_MAX, Put, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError, Record,
+    State, Txn, WRITE_OVERHEAD_BYTES, prefix_end,
 };
 use proptest::prelude::*;
 
@@ -44,7 +41,7 @@ impl Fixture {
 
     /// Applies a change, and asserts that `check_quota_change` has predicted whether it succeeds.
     fn change_quota(&mut self, change: &QuotaChange) -> Result<(), QuotaChangeError> {
-        let expected = check_quota_change(&self.state, change);
+        let expected = self.state.check_quota_change(change);
         let outcome = self.apply_with_quotas(&change.to_command());
         assert_eq!(outcome.result.is_ok(), expected.is_ok());
         expected
@@ -85,10 +82,10 @@ impl Fixture {
     }
 
     fn assert_counters_match_recount(&self) {
-        for status in quota_statuses(&self.state) {
+        for status in self.state.quota_statuses() {
             assert_eq!(status.usage, self.recount(&status.quota.prefix));
         }
-        assert_eq!(prefix_usage(&self.state, b""), self.recount(b""));
+        assert_eq!(self.state.prefix_usage(b""), self.recount(b""));
     }
 
     /// Whether a quota forbids the writes that lead from `self` to `after`.
@@ -110,7 +107,9 @@ impl Fixture {
         let before = self.clone();
         let mut unlimited = self.clone();
         let unlimited_outcome = unlimited.store.apply(&mut unlimited.state, command);
-        let is_forbidden = quota_statuses(&self.state)
+        let is_forbidden = self
+            .state
+            .quota_statuses()
             .iter()
             .any(|status| before.quota_forbids(&status.quota, &unlimited));
 
@@ -119,7 +118,11 @@ impl Fixture {
             assert_eq!(outcome.result, Err(Error::NoSpace));
             assert_eq!(self.state, before.state);
             assert_eq!(self.store.records, before.store.records);
-            assert!(quota_violation(&self.state, command, outcome.revision).is_some());
+            assert!(
+                self.state
+                    .quota_violation(command, outcome.revision)
+                    .is_some()
+            );
         } else {
             assert_eq!(outcome, unlimited_outcome);
             assert_eq!(self.state, unlimited.state);
@@ -234,7 +237,7 @@ fn counters_stay_exact_while_index_pages_split_and_merge() {
         fixture.store.sweep(&mut fixture.state, keys_per_slice);
         fixture.assert_counters_match_recount();
     }
-    assert_eq!(quota_statuses(&fixture.state)[0].rejected_writes, 1);
+    assert_eq!(fixture.state.quota_statuses()[0].rejected_writes, 1);
 }
 
 #[test]
@@ -253,7 +256,10 @@ fn rewriting_one_key_fills_the_quota_until_a_compaction() {
         fixture.apply_with_quotas(&write).result.unwrap();
     }
     let rejected = fixture.apply_with_quotas(&write);
-    let violation = quota_violation(&fixture.state, &write, rejected.revision).unwrap();
+    let violation = fixture
+        .state
+        .quota_violation(&write, rejected.revision)
+        .unwrap();
     assert_eq!(violation.prefix, "jobs/");
     assert_eq!(violation.limit, ExceededLimit::Bytes(bytes_max));
     assert_eq!(fixture.state.alarms().count(), 0);

@@ -4,9 +4,9 @@
 //! handle stray spaces or quotes. clap reads variables itself, and a process cannot safely modify
 //! its environment, so a variable whose value needs normalizing is passed as a flag instead.
 //!
-//! `clean` strips spaces and quotes from a value. `doubts` returns a warning if a value seems to
-//! include a comment or further lines of an env file. `similar` finds the known name closest to a
-//! mistyped one.
+//! `trim_and_unquote` strips spaces and quotes from a value. `trailing_text_warning` returns a
+//! warning if a value seems to include a comment or further lines of an env file. `similar` finds
+//! the known name closest to a mistyped one.
 
 mod command_line;
 mod misspelled;
@@ -18,9 +18,13 @@ use std::ffi::{OsStr, OsString};
 use clap::{Arg, ArgMatches, Command, Parser, error::ErrorKind};
 
 use command_line::CommandLine;
+pub use kv_input::trim_and_unquote;
 pub use misspelled::{is_critical, is_given, refuse_misspelled};
 pub use names::{similar, similar_variable, variable_names};
-pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_blank, path};
+pub use value::{
+    ValueError, boolean, choose_raw_or_trimmed_path, has_contents, is_blank, parse_integer,
+    trailing_text_warning,
+};
 
 /// Parses `arguments`, the first of which is the program, and the variables of this process.
 ///

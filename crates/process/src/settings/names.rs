@@ -1,6 +1,6 @@
 //! Suggestions for misspelled names of settings.
 
-use super::clean as trim_and_unquote;
+use super::trim_and_unquote;
 
 /// How alike two names must be: one typo in four letters.
 const SIMILARITY_MIN: f64 = 0.75;

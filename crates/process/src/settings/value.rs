@@ -8,6 +8,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction};
+use kv_input::trim_and_unquote;
 
 /// The maximum number of items in a list. It bounds the work for lists that are compared item by
 /// item.
@@ -25,26 +26,19 @@ impl fmt::Display for ValueError {
 
 impl std::error::Error for ValueError {}
 
-/// A value without the spaces, line ends and quotes around it, and without a comment after the
-/// quotes.
-#[must_use]
-pub fn clean(raw: &str) -> &str {
-    kv_input::internals::trim_and_unquote(raw)
-}
-
-/// Whether a value counts as unset: it is empty after [`clean`], and the raw text is not the path
-/// of an existing file or non-empty directory.
+/// Whether a value counts as unset: it is empty after [`trim_and_unquote`], and the raw text is not
+/// the path of an existing file or non-empty directory.
 #[must_use]
 pub fn is_blank(raw: &str) -> bool {
-    clean(raw).is_empty() && !has_contents(Path::new(raw))
+    trim_and_unquote(raw).is_empty() && !has_contents(Path::new(raw))
 }
 
 /// Returns a warning if a value seems to include a trailing comment or further lines of an env
 /// file. Such text is not stripped, because it could be part of a name or path. `source` is the
 /// name of the flag or variable.
 #[must_use]
-pub fn doubts(source: &str, raw: &str) -> Option<String> {
-    let value = clean(raw);
+pub fn trailing_text_warning(source: &str, raw: &str) -> Option<String> {
+    let value = trim_and_unquote(raw);
     let suspected_content = if value.contains(" #") {
         "a comment"
     } else if value.split("\r\n").any(|line| line.contains('\r')) {
@@ -61,7 +55,7 @@ pub fn doubts(source: &str, raw: &str) -> Option<String> {
 /// Parses the booleans of Go's flags and of YAML, in any letter case.
 #[must_use]
 pub fn boolean(raw: &str) -> Option<bool> {
-    match clean(raw).to_ascii_lowercase().as_str() {
+    match trim_and_unquote(raw).to_ascii_lowercase().as_str() {
         "true" | "t" | "1" | "yes" | "y" | "on" => Some(true),
         "false" | "f" | "0" | "no" | "n" | "off" => Some(false),
         _ => None,
@@ -71,8 +65,8 @@ pub fn boolean(raw: &str) -> Option<bool> {
 /// Parses a whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does
 /// not make it octal.
 #[must_use]
-pub fn integer(raw: &str) -> Option<i128> {
-    let digits = clean(raw).replace('_', "").to_ascii_lowercase();
+pub fn parse_integer(raw: &str) -> Option<i128> {
+    let digits = trim_and_unquote(raw).replace('_', "").to_ascii_lowercase();
     match digits.strip_prefix("0x") {
         Some(hexadecimal) => i128::from_str_radix(hexadecimal, 16).ok(),
         None => digits.parse().ok(),
@@ -101,7 +95,7 @@ fn has_contents_besides(path: &Path, ignored: &Path) -> bool {
 ///
 /// # Errors
 /// If both are directories with contents.
-pub fn path<'a>(
+pub fn choose_raw_or_trimmed_path<'a>(
     source: &str,
     raw: &'a str,
     clean: &'a str,
@@ -149,25 +143,26 @@ pub(super) fn normalize(
     let is_shell_command = arg
         .get_value_names()
         .is_some_and(|names| names == ["COMMAND"]);
-    if is_shell_command && !clean(raw).is_empty() {
+    if is_shell_command && !trim_and_unquote(raw).is_empty() {
         return Ok(raw.trim().to_owned());
     }
 
-    if let Some(warning) = doubts(source, raw) {
+    if let Some(warning) = trailing_text_warning(source, raw) {
         warn(warning);
     }
 
     let value_type = arg.get_value_parser().type_id();
     let is_path = value_type == TypeId::of::<PathBuf>() || value_type == TypeId::of::<OsString>();
     if is_path && arg.get_value_delimiter().is_none() {
-        return path(source, raw, clean(raw), warn).map(str::to_owned);
+        return choose_raw_or_trimmed_path(source, raw, trim_and_unquote(raw), warn)
+            .map(str::to_owned);
     }
 
     let Some(delimiter) = arg.get_value_delimiter() else {
-        return Ok(normalize_item(arg, clean(raw)));
+        return Ok(normalize_item(arg, trim_and_unquote(raw)));
     };
 
-    let items = clean(raw).split(delimiter).map(clean);
+    let items = trim_and_unquote(raw).split(delimiter).map(trim_and_unquote);
     let items: Vec<_> = items.filter(|text| !text.is_empty()).collect();
     if items.len() > ITEMS_MAX {
         return Err(ValueError(format!(
@@ -177,7 +172,7 @@ pub(super) fn normalize(
     // A value such as `$A,$B` consists only of commas if its variables are empty. The commas are
     // passed on, because an empty value would silently select the default.
     if items.is_empty() {
-        return Ok(clean(raw).to_owned());
+        return Ok(trim_and_unquote(raw).to_owned());
     }
 
     let items: Vec<_> = items
@@ -223,7 +218,7 @@ fn normalize_item(arg: &Arg, text: &str) -> String {
         boolean(text).map(|is_on| is_on.to_string())
     } else if is_integer && text.contains(['_', 'x', 'X']) {
         // clap only parses plain decimal numbers, without underscores or `0x`.
-        integer(text).map(|number| number.to_string())
+        parse_integer(text).map(|number| number.to_string())
     } else {
         let ignore_case = true;
         let choice = choices
@@ -249,22 +244,22 @@ mod tests {
             after in "[ \r\n\u{a0}]{0,2}",
         ) {
             let raw = format!("{before}{quote}{value}{quote}{after}");
-            prop_assert_eq!(clean(&raw), value);
+            prop_assert_eq!(trim_and_unquote(&raw), value);
         }
     }
 
     #[test]
     fn unquoted_comment_or_extra_line_causes_a_warning() {
         let values = ["n1 # first", "n1\rB=2", "'n1' # first\r", "a,\r\nb", "n#1"];
-        let has_warning = values.map(|value| doubts("A", value).is_some());
+        let has_warning = values.map(|value| trailing_text_warning("A", value).is_some());
         assert_eq!(has_warning, [true, true, false, false, false]);
     }
 
     #[test]
     fn quotes_within_a_value_stay() {
-        assert_eq!(clean("\"a #1\" # the \"first\"\r"), "a #1");
+        assert_eq!(trim_and_unquote("\"a #1\" # the \"first\"\r"), "a #1");
         for value in ["\"a\" \"b\"", "it's", "\"", "{\"maxsize\": 1}"] {
-            assert_eq!(clean(value), value);
+            assert_eq!(trim_and_unquote(value), value);
         }
     }
 }

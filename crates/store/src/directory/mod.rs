@@ -31,8 +31,8 @@ use std::{
     time::Instant,
 };
 
-use kv_process::internals::durable;
-use kv_wal::internals::incidents::{self, record_if_failed};
+use kv_process::durable;
+use kv_wal::incidents::{self, record_if_failed};
 use parking_lot::Mutex;
 
 use crate::{

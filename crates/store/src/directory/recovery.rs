@@ -6,7 +6,7 @@
 
 use std::{fs, ops::Bound};
 
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 
 use super::{DiskDir, VerifyFn, accept_any_contents, list_generations};
 use crate::{

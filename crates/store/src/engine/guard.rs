@@ -15,7 +15,7 @@ use std::{
 };
 
 use kv_process::panics::contain;
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 
 use super::EngineError;
 

@@ -187,20 +187,17 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Like [`Engine::defragment`], but returns at once, and later calls of [`Engine::upkeep`] do
     /// the work in steps. Not public.
-    #[doc(hidden)]
     fn begin_defragmenting(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
     /// Returns and clears the last disk error from which the engine recovered by using a second
     /// copy. Never blocks on the disk. Not public.
-    #[doc(hidden)]
     fn take_recovered_error(&self) -> Option<EngineError> {
         None
     }
 
     /// Whether the work that [`Engine::begin_defragmenting`] started is unfinished. Not public.
-    #[doc(hidden)]
     fn is_defragmenting(&self) -> bool {
         false
     }

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 // The list of recent file errors that a node reports in its status.
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 use parking_lot::Mutex;
 
 use super::{

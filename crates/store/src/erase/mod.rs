@@ -26,33 +26,104 @@ use crate::{
     live::LiveGeneration,
 };
 
-/// Erases everything that was compacted before the call, and frees all disk space that the store
-/// does not need. Returns false if a snapshot that is being read or received prevents this.
-///
-/// # Errors
-/// [`StoreFault`] if compacted data may remain. No data is lost.
-pub fn erase(store: &Store) -> Result<bool, StoreFault> {
-    let live = store.live();
-    let compacted = live.core.read().state.compacted();
-    let mut erase_state = live.erasure.lock();
-    let worker = EraseWorker {
-        store,
-        live: &live,
-        pace: ErasePace::Foreground,
-    };
+impl Store {
+    /// Erases everything that was compacted before the call, and frees all disk space that the
+    /// store does not need. Returns false if a snapshot that is being read or received prevents
+    /// this.
+    ///
+    /// # Errors
+    /// [`StoreFault`] if compacted data may remain. No data is lost.
+    pub fn erase(&self) -> Result<bool, StoreFault> {
+        let live = self.live();
+        let compacted = live.core.read().state.compacted();
+        let mut erase_state = live.erasure.lock();
+        let worker = EraseWorker {
+            store: self,
+            live: &live,
+            pace: ErasePace::Foreground,
+        };
 
-    if erase_state.pass.is_none() && !needs_erase_pass(&live, compacted)? {
-        // The live generation is erased, but the files of another may still have old values.
-        if worker.has_other_generations()? {
-            return Ok(false);
+        if erase_state.pass.is_none() && !needs_erase_pass(&live, compacted)? {
+            // The live generation is erased, but the files of another may still have old values.
+            if worker.has_other_generations()? {
+                return Ok(false);
+            }
+            return self.reclaim_disk_space().map(|()| true);
         }
-        return reclaim_disk_space(store).map(|()| true);
+
+        match run_passes(&worker, &mut erase_state, compacted) {
+            // Retry once, because the failed pass may itself have freed enough space.
+            Err(StoreFault::NoSpace { .. }) => run_passes(&worker, &mut erase_state, compacted),
+            result => result,
+        }
     }
 
-    match run_passes(&worker, &mut erase_state, compacted) {
-        // Retry once, because the failed pass may itself have freed enough space.
-        Err(StoreFault::NoSpace { .. }) => run_passes(&worker, &mut erase_state, compacted),
-        result => result,
+    /// Frees the disk space of what has been swept. Unlike [`Store::erase`], it recompresses
+    /// nothing.
+    ///
+    /// # Errors
+    /// [`StoreFault`]; no data is lost.
+    pub fn reclaim_disk_space(&self) -> Result<(), StoreFault> {
+        self.sync()?;
+        Ok(self.live().engine.defragment()?)
+    }
+
+    /// Does a slice of [`Store::erase`], if `delay` has passed since a call first noticed a
+    /// compaction. `now` is the time since 1970.
+    ///
+    /// # Errors
+    /// [`StoreFault`] at the end of a pass that may not have erased everything. The next one begins
+    /// after another `delay`.
+    pub fn erase_step(&self, now: Duration, delay: Duration) -> Result<EraseStep, StoreFault> {
+        let live = self.live();
+        let Some(mut erase_state) = live.erasure.try_lock() else {
+            return Ok(EraseStep::Waiting);
+        };
+
+        // Do nothing on a full disk. The closures passed to `run_job` would stay in the writer's
+        // queue until there is space, and backups would wait behind them.
+        let free_bytes = self.inner.dir.free_bytes().map_err(EngineError::from)?;
+        if free_bytes <= self.inner.options.sled.reserve_bytes {
+            return Ok(EraseStep::Idle);
+        }
+
+        // Each dictionary is stored twice, except by earlier releases. Write any missing copies.
+        if !erase_state.has_dictionary_replicas && !live.dictionaries.numbers().is_empty() {
+            live.run_job(|edit| {
+                edit.builder
+                    .compressor
+                    .dictionaries()
+                    .repair(edit.engine, edit.batch)
+            })?;
+        }
+        erase_state.has_dictionary_replicas = true;
+
+        let compacted = live.core.read().state.compacted();
+        if erase_state.pass.is_none() && needs_erase_pass(&live, compacted)? {
+            match EraseLedger::read(&*live.engine)?.next_action(now.as_secs(), delay.as_secs()) {
+                ScheduleAction::StartDelay => live.run_job(move |edit| {
+                    EraseLedger::update(edit.engine, edit.batch, |ledger| {
+                        ledger.pending_since_s = Some(now.as_secs())
+                    })
+                })?,
+                ScheduleAction::Wait => {}
+                ScheduleAction::BeginPass => erase_state.pass = Some(ErasePass::new(compacted)),
+            }
+        }
+
+        // `Drive` says who writes to the engine: the store's own thread, or the caller, as in a
+        // simulation. At the `Background` pace, the engine rewrites its files in slices. At the
+        // `Foreground` pace, it does so at once, on this thread.
+        let pace = match self.inner.options.drive {
+            Drive::Thread => ErasePace::Background,
+            Drive::Caller => ErasePace::Foreground,
+        };
+        let worker = EraseWorker {
+            store: self,
+            live: &live,
+            pace,
+        };
+        worker.step(&mut erase_state.pass)
     }
 }
 
@@ -76,73 +147,6 @@ fn run_passes(
     Ok(true)
 }
 
-/// Frees the disk space of what has been swept. Unlike [`erase`], it recompresses nothing.
-///
-/// # Errors
-/// [`StoreFault`]; no data is lost.
-pub fn reclaim_disk_space(store: &Store) -> Result<(), StoreFault> {
-    store.sync()?;
-    Ok(store.live().engine.defragment()?)
-}
-
-/// Does a slice of [`erase`], if `delay` has passed since a call first noticed a compaction. `now`
-/// is the time since 1970.
-///
-/// # Errors
-/// [`StoreFault`] at the end of a pass that may not have erased everything. The next one begins
-/// after another `delay`.
-pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<EraseStep, StoreFault> {
-    let live = store.live();
-    let Some(mut erase_state) = live.erasure.try_lock() else {
-        return Ok(EraseStep::Waiting);
-    };
-
-    // Do nothing on a full disk. The closures passed to `run_job` would stay in the writer's queue
-    // until there is space, and backups would wait behind them.
-    let free_bytes = store.inner.dir.free_bytes().map_err(EngineError::from)?;
-    if free_bytes <= store.inner.options.sled.reserve_bytes {
-        return Ok(EraseStep::Idle);
-    }
-
-    // Each dictionary is stored twice, except by earlier releases. Write any missing copies.
-    if !erase_state.has_dictionary_replicas && !live.dictionaries.numbers().is_empty() {
-        live.run_job(|edit| {
-            edit.builder
-                .compressor
-                .dictionaries()
-                .repair(edit.engine, edit.batch)
-        })?;
-    }
-    erase_state.has_dictionary_replicas = true;
-
-    let compacted = live.core.read().state.compacted();
-    if erase_state.pass.is_none() && needs_erase_pass(&live, compacted)? {
-        match EraseLedger::read(&*live.engine)?.next_action(now.as_secs(), delay.as_secs()) {
-            ScheduleAction::StartDelay => live.run_job(move |edit| {
-                EraseLedger::update(edit.engine, edit.batch, |ledger| {
-                    ledger.pending_since_s = Some(now.as_secs())
-                })
-            })?,
-            ScheduleAction::Wait => {}
-            ScheduleAction::BeginPass => erase_state.pass = Some(ErasePass::new(compacted)),
-        }
-    }
-
-    // `Drive` says who writes to the engine: the store's own thread, or the caller, as in a
-    // simulation. At the `Background` pace, the engine rewrites its files in slices. At the
-    // `Foreground` pace, it does so at once, on this thread.
-    let pace = match store.inner.options.drive {
-        Drive::Thread => ErasePace::Background,
-        Drive::Caller => ErasePace::Foreground,
-    };
-    let worker = EraseWorker {
-        store,
-        live: &live,
-        pace,
-    };
-    worker.step(&mut erase_state.pass)
-}
-
 /// Whether a compaction has not been erased, or old dictionaries are still waiting to be deleted.
 ///
 /// A pass is also needed to remove an unreadable dictionary, which succeeds once the data that were
@@ -159,9 +163,9 @@ impl Store {
     /// what it can: waiting could deadlock, because the caller may hold the snapshot, and no
     /// [`StoreFault`] describes the case.
     pub(crate) fn erase_and_free(&self) -> Result<(), StoreFault> {
-        if !erase(self)? {
+        if !self.erase()? {
             tracing::warn!("not all compacted values are erased yet: a snapshot is open");
-            reclaim_disk_space(self)?;
+            self.reclaim_disk_space()?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kv_core::{Command, Compact, DeleteRange, Put, Revision};
 use proptest::prelude::*;
 
-use super::{EraseStep, erase, erase_step};
+use super::EraseStep;
 use crate::{
     Batch, Drive, Options, SnapshotEncoding, SnapshotView, Store, StoreFault,
     block::Block,
@@ -238,7 +238,7 @@ fn copy_by_snapshot(from: &Store) -> Store {
 fn run_erase_step(store: &Store) -> EraseStep {
     let now = DAY;
     let delay = Duration::ZERO;
-    erase_step(store, now, delay).unwrap()
+    store.erase_step(now, delay).unwrap()
 }
 
 fn current_stage(store: &Store) -> Option<EraseStage> {
@@ -388,7 +388,7 @@ fn training_sample_does_not_reintroduce_erased_values() {
     assert_eq!(find_traces(&store, SECRET), ["block"].into());
 
     delete_and_compact(&store, SECRET);
-    assert!(erase(&store).unwrap());
+    assert!(store.erase().unwrap());
 
     put_objects(&store, &[KEPT], 0..100);
     assert!(find_traces(&store, KEPT).contains("dictionary"));
@@ -400,23 +400,20 @@ fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
     let (dir, mut store) = store_with_compacted_secrets();
     // The clock is far ahead at first. The delay restarts on day 10, and ends on day 11.
     for now in [9000 * DAY, 10 * DAY, 11 * DAY - Duration::from_secs(1)] {
-        assert_eq!(erase_step(&store, now, DAY).unwrap(), EraseStep::Idle);
+        assert_eq!(store.erase_step(now, DAY).unwrap(), EraseStep::Idle);
         drop(store);
         store = open_store(&dir);
     }
 
-    while erase_step(&store, 11 * DAY, DAY).unwrap() == EraseStep::Worked {}
+    while store.erase_step(11 * DAY, DAY).unwrap() == EraseStep::Worked {}
     assert!(find_traces(&store, SECRET).is_empty());
 
     // After a complete pass, further calls queue no work for the writer.
     let pushed_before = store.live().queue.pushed_count();
     for days in 12..20 {
-        assert_eq!(
-            erase_step(&store, days * DAY, DAY).unwrap(),
-            EraseStep::Idle
-        );
+        assert_eq!(store.erase_step(days * DAY, DAY).unwrap(), EraseStep::Idle);
     }
-    assert!(erase(&store).unwrap());
+    assert!(store.erase().unwrap());
     assert_eq!(store.live().queue.pushed_count(), pushed_before);
 }
 
@@ -427,7 +424,7 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
     for kept_batches in 0.. {
         let dir = original.fork();
         let store = open_store(&dir);
-        assert!(erase(&store).unwrap());
+        assert!(store.erase().unwrap());
         let unsynced_batches = dir.unsynced();
         assert!(unsynced_batches > 10);
 
@@ -436,7 +433,7 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
         assert_eq!(hash(&store), hash_before);
         check_dictionary_numbers(&store);
 
-        assert!(erase(&store).unwrap());
+        assert!(store.erase().unwrap());
         assert!(
             find_traces(&store, SECRET).is_empty(),
             "after {kept_batches} batches"
@@ -456,14 +453,14 @@ fn erase_keeps_open_snapshots_unchanged_and_fetched_blocks_readable() {
     let chunks_before = snapshot_chunks(&view);
 
     // An open snapshot blocks erasing, and its contents do not change.
-    assert!(!erase(&store).unwrap());
+    assert!(!store.erase().unwrap());
     assert_eq!(snapshot_chunks(&view), chunks_before);
     drop(view);
 
     // A snapshot of a partly erased store carries the old dictionary, which its receiver erases.
     let receiver = copy_by_snapshot(&store);
     assert!(find_traces(&receiver, SECRET).contains("dictionary"));
-    assert!(erase(&receiver).unwrap());
+    assert!(receiver.erase().unwrap());
     assert!(find_traces(&receiver, SECRET).is_empty());
 
     // A block that a reader fetched before it was recompressed stays readable for several passes.
@@ -475,7 +472,7 @@ fn erase_keeps_open_snapshots_unchanged_and_fetched_blocks_readable() {
     };
     let records_before = read_fetched();
     for _ in 0..3 {
-        assert!(erase(&store).unwrap());
+        assert!(store.erase().unwrap());
         assert_eq!(read_fetched(), records_before);
         compact(&store);
     }
@@ -490,10 +487,10 @@ fn an_old_generation_counts_as_not_erased() {
     install_snapshot(&view, &store);
 
     delete_and_compact(&store, SECRET);
-    assert!(!erase(&store).unwrap());
+    assert!(!store.erase().unwrap());
 
     drop(view);
-    assert!(erase(&store).unwrap());
+    assert!(store.erase().unwrap());
     assert!(!is_in_files(dir.path(), SECRET));
 }
 
@@ -506,14 +503,14 @@ fn a_damaged_block_keeps_the_dictionaries_and_does_not_stop_the_writer() {
     let numbers = store.live().dictionaries.numbers();
 
     for _ in 0..3 {
-        assert!(matches!(erase(&store), Err(StoreFault::Damaged(_))));
+        assert!(matches!(store.erase(), Err(StoreFault::Damaged(_))));
         put_objects(&store, &["more"], 0..1);
     }
     assert_eq!(store.live().dictionaries.numbers(), numbers);
 
     // Flipping the bit back repairs the block.
     flip_bit(&store, damaged);
-    assert!(erase(&store).unwrap());
+    assert!(store.erase().unwrap());
     assert!(find_traces(&store, SECRET).is_empty());
 }
 
@@ -525,7 +522,7 @@ fn a_block_that_the_sweep_could_not_read_counts_as_not_erased() {
     while store.sweep_step().unwrap() == crate::SweepStep::Removed {}
     flip_bit(&store, damaged);
 
-    assert!(matches!(erase(&store), Err(StoreFault::Damaged(_))));
+    assert!(matches!(store.erase(), Err(StoreFault::Damaged(_))));
 }
 
 #[test]
@@ -535,7 +532,7 @@ fn dictionary_numbers_and_store_size_stay_bounded_over_many_passes() {
     for _ in 0..20 {
         put_objects(&store, &[SECRET], 0..100);
         delete_and_compact(&store, SECRET);
-        assert!(erase(&store).unwrap());
+        assert!(store.erase().unwrap());
         assert!(check_dictionary_numbers(&store) <= 6);
         sizes.push(store.size().unwrap().used_bytes);
     }
@@ -649,7 +646,7 @@ proptest! {
             check_dictionary_numbers(&store);
         }
 
-        prop_assert!(erase(&store).unwrap());
+        prop_assert!(store.erase().unwrap());
         prop_assert!(find_traces(&store, SECRET).is_empty());
         prop_assert_eq!(hash(&open_store(&dir.fork())), hash(&reference));
     }

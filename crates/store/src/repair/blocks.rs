@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
-use kv_core::{Record, Revision, internals::UnsweptWrite};
+use kv_core::{Record, Revision, UnsweptWrite};
 
 use super::RepairProgress;
 use crate::{

@@ -35,6 +35,7 @@
 
 mod blocks;
 mod non_blocks;
+mod opening;
 #[cfg(test)]
 mod tests;
 mod unloaded;

@@ -12,7 +12,7 @@ use crate::{
     Drive, Options, Scrub, SweepStep,
     codec::{self, Key},
     current::NEWEST_FORMAT,
-    internals, retained,
+    retained,
     sim::SimDir,
 };
 
@@ -68,7 +68,7 @@ fn delete(number: usize) -> Command {
 
 impl TestMember {
     fn open(dir: SimDir) -> TestMember {
-        let store = internals::open_simulated(&dir, options(), NEWEST_FORMAT).unwrap();
+        let store = Store::open_simulated_for_repair(&dir, options(), NEWEST_FORMAT).unwrap();
         TestMember { dir, store }
     }
 

@@ -7,7 +7,7 @@
 //! To seal a payload is to put that envelope in front of it.
 
 use bytes::{Buf, Bytes};
-use kv_wal::internals::bit_flip::{self, CRC32C};
+use kv_wal::bit_flip::{self, CRC32C};
 
 use crate::codec::{self, ENVELOPE_BYTES, Layout};
 

@@ -33,7 +33,6 @@ pub(super) fn ignore_damage<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-#[doc(hidden)]
 impl From<StoreFault> for SalvageError {
     fn from(fault: StoreFault) -> SalvageError {
         match fault {
@@ -43,7 +42,6 @@ impl From<StoreFault> for SalvageError {
     }
 }
 
-#[doc(hidden)]
 impl From<EngineError> for SalvageError {
     fn from(error: EngineError) -> SalvageError {
         StoreFault::from(error).into()

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use kv_core::{
-    Authorship, Caller, Command, Effects, KeyRange, KeyValue, Record, Revision, State, Values,
-    internals::{LogCommand, requests_ttl},
+    Authorship, Caller, Command, Effects, KeyRange, KeyValue, LogCommand, Record, Revision, State,
+    Values, requests_ttl,
 };
 
 use super::{

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use kv_core::{Caller, Command, Compact, Position, Put};
-use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
+use kv_store::{Drive, Options, Store, SweepStep, retained};
 
 use crate::common::{NO_RAFT_STATE, options};
 

@@ -15,11 +15,11 @@ use std::{
 use bytes::Bytes;
 use kv_core::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseGrant,
-    LeaseRevoke, Op, Put, Record, Revision, Txn, internals::LogCommand,
+    LeaseRevoke, LogCommand, Op, Put, Record, Revision, Txn,
 };
 use kv_store::{
     Drive, Options, Store, SweepStep,
-    internals::salvage::{CandidateSearch, LossReport, Salvage},
+    salvage::{CandidateSearch, LossReport, Salvage},
 };
 use proptest::prelude::*;
 

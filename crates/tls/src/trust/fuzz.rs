@@ -28,7 +28,7 @@ use x509_parser::{
 };
 
 pub use self::lists::{revocation_list, revocation_list_seeds};
-use super::{Allowed, ClientVerifier, Revocations, TrustStore, build_root_store};
+use super::{AllowedCertificates, ClientVerifier, Revocations, TrustStore, build_root_store};
 use crate::{
     der::{self, BIT_STRING, SEQUENCE},
     stand_in::StandIn,
@@ -54,8 +54,12 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
         subjects: Vec::new(),
         revocations: Revocations::default(),
     };
-    ClientVerifier::new(trusted, Allowed::default(), default_provider().into())
-        .expect("no file is read")
+    ClientVerifier::new(
+        trusted,
+        AllowedCertificates::default(),
+        default_provider().into(),
+    )
+    .expect("no file is read")
 });
 
 /// The fuzz target. Splits the input into certificates and presents them as the chain of a client:

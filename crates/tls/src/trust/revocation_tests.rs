@@ -105,9 +105,9 @@ fn load(trusted: &[&Party], list: &[u8]) -> Result<ClientVerifier, TlsError> {
     fs::write(&path, list).unwrap();
 
     let flag = "--client-crl-file";
-    let allowed = Allowed {
+    let allowed = AllowedCertificates {
         revoked: Some(RevocationFile { flag, path }),
-        ..Allowed::default()
+        ..AllowedCertificates::default()
     };
     let store = TrustStore::from_file("--trusted-ca-file", &trusted_path)?;
     ClientVerifier::new(store, allowed, default_provider().into())

@@ -6,11 +6,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use kv_tls::{
-    ClientFiles,
-    internals::{AllowedCertificates, FlagNames},
-    secrets::hide_in_url,
-};
+use kv_tls::{AllowedCertificates, ClientFiles, FlagNames, secrets::hide_in_url};
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::Protocol;
 use opentelemetry_sdk::trace::Sampler;

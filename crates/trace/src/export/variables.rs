@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
-use kv_input::internals::trim_and_unquote;
+use kv_input::trim_and_unquote;
 use percent_encoding::percent_decode_str;
 
 /// Returns the value of a variable.

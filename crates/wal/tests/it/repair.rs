@@ -10,9 +10,11 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use kv_wal::internals::{NewestSegmentTracker, RewriteError, SalvagedLog, salvage};
 use kv_wal::sim::{Crash, Fault, SimDisk};
-use kv_wal::{Disk, Driven, OpenError, Position, RealDisk, Wal};
+use kv_wal::{
+    Disk, Driven, NewestSegmentTracker, OpenError, Position, RealDisk, RewriteError, SalvagedLog,
+    Wal, salvage,
+};
 
 use crate::support::{
     Change, HEADER_BLOCK_BYTES, LOG_ID, Model, SeededRng, Workload, entry, options_without_thread,

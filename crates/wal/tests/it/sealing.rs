@@ -5,7 +5,6 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use kv_wal::internals::{has_sealed_segments, seal_segments};
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, Wal};
 
@@ -61,7 +60,7 @@ fn log_with_secrets(seed: u64) -> (SimDisk, Workload) {
 /// Seals the log, and purges it as far as that requires. Other entries are appended in between.
 /// Returns whether the log reports the erasure as complete.
 fn erase(workload: &mut Workload, entries_between: usize) -> bool {
-    let Ok(last_index) = seal_segments(&workload.wal) else {
+    let Ok(last_index) = workload.wal.seal_segments() else {
         return false;
     };
 
@@ -70,7 +69,7 @@ fn erase(workload: &mut Workload, entries_between: usize) -> bool {
         workload.purge_up_to(last);
     }
     write_queued_batches(&workload.wal);
-    !has_sealed_segments(&workload.wal)
+    !workload.wal.has_sealed_segments()
 }
 
 #[test]
@@ -144,7 +143,7 @@ fn sealing_on_a_full_disk_fails_and_does_not_stop_the_log() {
     let seed = 0;
     let mut workload = Workload::new(open(&disk), Model::default(), seed);
     disk.set_capacity(Some(SEGMENT_BYTES));
-    let seal_error = |workload: &Workload| seal_segments(&workload.wal).unwrap_err().kind();
+    let seal_error = |workload: &Workload| workload.wal.seal_segments().unwrap_err().kind();
 
     // There is no room for another segment.
     assert_eq!(seal_error(&workload), io::ErrorKind::StorageFull);
@@ -173,9 +172,9 @@ fn the_thread_of_an_idle_log_deletes_segments_that_were_purged_before_the_sealin
     wal.purge(secret.position, done);
     purged.recv().unwrap().unwrap();
 
-    assert_eq!(seal_segments(&wal).unwrap(), Some(0));
+    assert_eq!(wal.seal_segments().unwrap(), Some(0));
     let deadline = Instant::now() + Duration::from_secs(60);
-    while has_sealed_segments(&wal) {
+    while wal.has_sealed_segments() {
         assert!(Instant::now() < deadline, "the segment is not deleted");
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -12,9 +12,8 @@ use std::io::ErrorKind;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use kv_wal::internals::{RewriteError, SalvagedLog, open_with_watermark};
 use kv_wal::sim::{Crash, Fault, SimDisk};
-use kv_wal::{Disk, Driven, OpenError, Wal};
+use kv_wal::{Disk, Driven, OpenError, RewriteError, SalvagedLog, Wal, open_with_watermark};
 
 use crate::repair::overwrite;
 use crate::support::{

@@ -3,10 +3,7 @@
 //! A restore starts a new timeline and a new lineage, so a cluster that was restored only for
 //! practice can own the latest timeline. A `Point` is the revision or time to restore.
 
-use kv_archive::{
-    Point, Timeline,
-    internals::{alternative_timelines, superseded_timelines, timeline_for},
-};
+use kv_archive::{Point, Timeline, alternative_timelines, superseded_timelines, timeline_for};
 use kv_process::errln;
 
 use super::missing_writes::last_revision;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use kv_archive::{Timeline, internals::upcoming_timeline};
+use kv_archive::{Timeline, upcoming_timeline};
 
 /// Why the newest point of a timeline may not be the last state of its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

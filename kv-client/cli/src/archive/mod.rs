@@ -12,7 +12,7 @@ mod verify;
 use std::{path::PathBuf, time::Duration};
 
 use kv_archive::{Reached, Span, Timeline};
-use kv_process::{errln, internals::EscapeControls, time};
+use kv_process::{errln, plain::EscapeControls, time};
 use serde_json::json;
 
 use self::{lag::LagCheck, missing_writes::MissingWrites, verify::RestoreCheck};

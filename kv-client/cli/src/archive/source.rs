@@ -11,7 +11,7 @@ use std::{
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_archive::{Archive, ArchiveError, Identities, Point, Restored, Timeline};
 use kv_client::When;
-use kv_process::{errln, internals::EscapeControls, time};
+use kv_process::{errln, plain::EscapeControls, time};
 
 use super::{
     default_timeline,

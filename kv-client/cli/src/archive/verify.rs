@@ -11,7 +11,7 @@ use kv_archive::{
 use kv_backup::etcd::Database;
 use kv_client::{Client, internals::ZERO_KEY};
 use kv_core::{KeyValue, Record};
-use kv_process::{errln, internals::EscapeControls, words::count};
+use kv_process::{errln, plain::EscapeControls, words::count};
 use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
-use kv_process::internals::shell_quote;
+use kv_process::shell::shell_quote;
 
 use crate::{
     exit::{Exit, Failure},

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
 use kv_client::{Client, Error, internals::prune_leases};
-use kv_process::{errln, internals::shell_quote};
+use kv_process::{errln, shell::shell_quote};
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 use tokio::time::Instant;
 

@@ -1,8 +1,8 @@
 //! `names block` and `names unblock`. A block is a key that every registration checks in its own
 //! transaction.
 
-use kv_names::internals::{blocked_key, name_key};
-use kv_process::internals::{escape_controls, escape_json_controls};
+use kv_names::{blocked_key, name_key};
+use kv_process::plain::{escape_controls, escape_json_controls};
 use serde_json::json;
 
 use super::{

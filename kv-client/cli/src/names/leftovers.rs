@@ -10,7 +10,7 @@
 //!    counterpart.
 
 use kv_client::{Client, internals::RangePages, prefix_end};
-use kv_names::internals::{BY_NAME, BY_TIME, BY_TIME_ASC, Position, StoredEntry, name_key};
+use kv_names::{BY_NAME, BY_TIME, BY_TIME_ASC, Position, StoredEntry, name_key};
 use kv_process::words::count;
 use kv_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest},

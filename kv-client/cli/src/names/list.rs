@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap, io::IsTerminal};
 
 use csv::{QuoteStyle, WriterBuilder};
 use kv_client::internals::RangePages;
-use kv_names::internals::{BLOCKED, Entry, rfc3339};
-use kv_process::internals::{escape_controls, escape_json_controls};
+use kv_names::{BLOCKED, Entry, rfc3339};
+use kv_process::plain::{escape_controls, escape_json_controls};
 use serde_json::{Value, json};
 
 use super::selection::{NameScan, Selection};

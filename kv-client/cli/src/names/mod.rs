@@ -12,7 +12,7 @@ mod selection;
 
 use clap::Subcommand;
 use kv_client::Client;
-use kv_names::internals::{Name, comparison_key, name_key};
+use kv_names::{Name, comparison_key, name_key};
 use kv_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use self::{

@@ -1,7 +1,7 @@
 //! `names remove`: deletes all keys of each name together, and then cleans up the indexes.
 
-use kv_names::internals::{Entry, StoredEntry, name_key};
-use kv_process::internals::{escape_controls, escape_json_controls};
+use kv_names::{Entry, StoredEntry, name_key};
+use kv_process::plain::{escape_controls, escape_json_controls};
 use kv_process::{errln, words::count};
 use kv_proto::mvccpb::KeyValue;
 use serde_json::json;

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use kv_client::{Client, internals::RangePages};
-use kv_names::internals::{BLOCKED, BY_NAME, StoredEntry, comparison_key};
+use kv_names::{BLOCKED, BY_NAME, StoredEntry, comparison_key};
 use kv_process::{errln, time, words::count};
 use wildmatch::WildMatchPattern;
 

@@ -1,6 +1,6 @@
 //! The lines of `status` about the balancers that report to the cluster.
 
-use kv_process::{internals::escape_controls, words::count};
+use kv_process::{plain::escape_controls, words::count};
 use kv_proto::internals::{
     balancers::{Balancer, Frontend, Health, SiteState},
     format_duration_ms,

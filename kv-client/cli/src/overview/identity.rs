@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use kv_proto::diagnosis::Finding;
 
 const REMEDY: &str = "Give clients and balancers the endpoints of only one cluster. If there should be only one, stop the other's nodes, \

@@ -1,6 +1,6 @@
 //! Parses sizes such as `100MiB`, `1.5 GB` and `4,096`.
 
-use kv_process::internals::strip_thousands_separators;
+use kv_process::numbers::strip_thousands_separators;
 
 /// Reads a size in bytes. As in Kubernetes, `M` is decimal and `Mi` is binary.
 pub(super) fn parse(text: &str) -> Result<u64, String> {

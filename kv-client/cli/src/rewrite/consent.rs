@@ -6,7 +6,7 @@
 use std::io::IsTerminal;
 
 use kv_client::{Error, Rewrite};
-use kv_core::internals::KeySelector;
+use kv_core::KeySelector;
 use kv_process::{errln, words::count};
 use kv_proto::internals::{ErrorCode, messages::TOO_MANY_CHANGES};
 use kv_proto::rewrite::Report;

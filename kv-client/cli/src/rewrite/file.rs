@@ -10,7 +10,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use kv_core::internals::KeySelector;
+use kv_core::KeySelector;
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Entry};
 use serde::{
     Deserialize, Deserializer,

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use kv_backup::{Backup, etcd::Database};
 use kv_client::{Client, When};
-use kv_core::{Record, internals::KeySelector};
-use kv_process::{errln, internals::EscapeControls, words::count};
+use kv_core::{KeySelector, Record};
+use kv_process::{errln, plain::EscapeControls, words::count};
 
 use super::{job::RewriteJob, spool::Spool};
 use crate::{

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kv_client::Rewrite;
-use kv_core::internals::KeySelector;
+use kv_core::KeySelector;
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Dump};
 
 use super::spool::Spool;

@@ -12,7 +12,7 @@ mod spool;
 
 use bytes::Bytes;
 use kv_client::HistoryRequest;
-use kv_core::internals::KeySelector;
+use kv_core::KeySelector;
 use kv_proto::{
     etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
     rewrite::{Change, Data, Report},

@@ -10,7 +10,7 @@ use std::{io::IsTerminal, time::Duration};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_client::{Client, Code, Error, Rewrite};
-use kv_process::{errln, internals::EscapeControls, words::count};
+use kv_process::{errln, plain::EscapeControls, words::count};
 use kv_proto::internals::ErrorCode;
 use kv_proto::rewrite::Report;
 use tokio::time::{Instant, sleep, timeout};

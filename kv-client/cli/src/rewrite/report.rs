@@ -2,8 +2,8 @@
 
 use kv_process::{
     errln,
-    internals::{escape_controls, join_with_and},
-    words::count,
+    plain::escape_controls,
+    words::{count, join_with_and},
 };
 use kv_proto::rewrite::{Change, Report};
 use serde::Serialize;

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fs::File, io, ops::Bound, os::unix::fs::FileExt};
 
 use bytes::Bytes;
-use kv_core::internals::shortest_separator;
+use kv_core::shortest_separator;
 use kv_proto::rewrite::{Data, Dump, Entry, Leased};
 
 use crate::exit::{Exit, Failure};

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kv_backup::BackupError;
-use kv_process::internals::durable;
+use kv_process::durable;
 
 use crate::exit::{Exit, Failure};
 

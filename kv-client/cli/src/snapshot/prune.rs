@@ -10,11 +10,8 @@ use std::fs::{self, File};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use kv_backup::{BackupError, etcd::Database, internals::supersedes};
-use kv_process::{
-    errln,
-    internals::{EscapeControls, durable},
-};
+use kv_backup::{BackupError, etcd::Database, supersedes};
+use kv_process::{durable, errln, plain::EscapeControls};
 
 use super::files::{append_extension, read_failure, write_failure};
 use crate::{

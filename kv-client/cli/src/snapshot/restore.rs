@@ -7,15 +7,17 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use kv_archive::{
-    Archive,
-    internals::{ParentHistory, highest_revision},
+use kv_archive::{Archive, ParentHistory, highest_revision};
+use kv_backup::{
+    Backup, BeginRestoreError, Changes, Founder, PendingRestore, RESTORE_FILE, RevisionChange,
+    etcd, etcd_log,
 };
-use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
-use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
-use kv_core::internals::RevisionSkip;
-use kv_process::{errln, internals::deny_other_users, private};
+use kv_core::RevisionSkip;
+use kv_process::{
+    errln,
+    private::{self, deny_other_users},
+};
 
 use super::member::MemberFlags;
 use super::remote::{self, BackupLocation};
@@ -228,8 +230,8 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
         BeginRestoreError::Io(error) => write_failure(data_dir, &error),
     })?;
 
-    // `shut` removes other users' access. It can fail if one of them owns the directory, as with a
-    // mounted volume. The files in it are private in any case.
+    // This can fail if another user owns the directory, as with a mounted volume. The files in it
+    // are private in any case.
     let _ = deny_other_users(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| write_failure(data_dir, &error))?;
@@ -240,7 +242,7 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
 /// rejection, so other errors are ignored.
 pub(super) fn mark_restore_unfinished(data_dir: &Path) {
     if begin_restore(data_dir).is_ok() {
-        let display_path = kv_process::internals::EscapeControls(data_dir.display());
+        let display_path = kv_process::plain::EscapeControls(data_dir.display());
         errln!("note: no node starts on {display_path} until a restore into it succeeds");
     }
 }
@@ -459,8 +461,8 @@ fn start_instructions(data_dir: &Path, bootstrap_member: Option<&Founder>) -> St
         "{explanation}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
          --listen-peer-urls {}",
         node_command(),
-        kv_process::internals::shell_quote(data_dir),
-        kv_process::internals::shell_quote(&peer_urls),
+        kv_process::shell::shell_quote(data_dir),
+        kv_process::shell::shell_quote(&peer_urls),
     )
 }
 

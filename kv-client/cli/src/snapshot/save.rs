@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use kv_archive::Recipients;
-use kv_backup::internals::BackupOrigin;
+use kv_backup::BackupOrigin;
 use kv_client::Client;
 use kv_process::{errln, private};
 

@@ -5,9 +5,9 @@ use std::io::{BufReader, Seek};
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use kv_backup::{Backup, BackupError, internals::BackupOrigin, legacy};
+use kv_backup::{Backup, BackupError, BackupOrigin, legacy};
 use kv_core::Record;
-use kv_process::{errln, internals::escape_json_controls};
+use kv_process::{errln, plain::escape_json_controls};
 use serde_json::json;
 
 use super::{byte_progress_bar, open_decoded_backup, read_failure};
@@ -56,8 +56,7 @@ pub(super) async fn run(global: &Global, file: &Path, identity: Option<&Path>) -
         .map_err(|error| read_failure(file, error))?;
 
     if !checked.etcd_incompatible_users.is_empty() {
-        let users =
-            kv_process::internals::EscapeControls(checked.etcd_incompatible_users.join(", "));
+        let users = kv_process::plain::EscapeControls(checked.etcd_incompatible_users.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
     }
     if checked.auth_enabled

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use kv_process::internals::escape_controls;
+use kv_process::plain::escape_controls;
 use kv_proto::usage::{PrefixQuota, Rate, Usage};
 use ratatui::{
     Frame,

@@ -8,8 +8,8 @@ use futures::future::join_all;
 use kv_client::{Client, Config, Error, Tls};
 use kv_proto::etcdserverpb::PutRequest;
 use kv_tls::{
-    Protocols, ServerFiles, ServerTls,
-    internals::{AllowedCertificates, CertAndKey, CertificateOptions, FlagNames, TestCa},
+    AllowedCertificates, FlagNames, Protocols, ServerFiles, ServerTls,
+    testing::{CertAndKey, CertificateOptions, TestCa},
 };
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};

@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use http::Request;
-use kv_core::internals::AccessRequest;
+use kv_core::AccessRequest;
 
 use crate::{
     api::{errors::ApiError, request::calls::Api, web::problem::Problem},

@@ -31,7 +31,7 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderValue, Request, StatusCode, header};
-use kv_core::{Command, DeleteRange, Put, internals::AccessRequest};
+use kv_core::{AccessRequest, Command, DeleteRange, Put};
 use tokio::{task::JoinHandle, time::Instant};
 use tonic::Code;
 
@@ -122,7 +122,7 @@ async fn transfer_leader(
         return Problem::from(rejection).into_response();
     }
 
-    let Some(member_id) = id.ok().and_then(|id| kv_process::internals::parse_id(&id)) else {
+    let Some(member_id) = id.ok().and_then(|id| kv_process::numbers::parse_id(&id)) else {
         return Problem::bad_id("expected a member ID in hexadecimal").into_response();
     };
 
@@ -154,7 +154,7 @@ async fn set_priority(
     }
 
     let (id, priority) = path.map(|Path(path)| path).unwrap_or_default();
-    let Some(member_id) = kv_process::internals::parse_id(&id) else {
+    let Some(member_id) = kv_process::numbers::parse_id(&id) else {
         return Problem::bad_id("expected a member ID in hexadecimal").into_response();
     };
     let Ok(priority) = priority.trim().parse() else {

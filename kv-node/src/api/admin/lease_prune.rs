@@ -20,8 +20,7 @@ use axum::{
 };
 use http::Request;
 use kv_core::{
-    Command, LeaseExpire,
-    internals::{CommandResponse, Grantor, LeaseSummary, LogCommand, leases_from},
+    Command, Grantor, LeaseExpire, LeaseSummary, LogCommand, Response as CommandResponse,
 };
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 
@@ -140,7 +139,10 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
     let mut candidates = Vec::new();
     let mut key_count = 0;
 
-    for (scanned_count, lease) in leases_from(state, request.from.unwrap_or(i64::MIN)).enumerate() {
+    for (scanned_count, lease) in state
+        .leases_from(request.from.unwrap_or(i64::MIN))
+        .enumerate()
+    {
         if scanned_count == PRUNE_LEASES_MAX || key_count >= PAGE_KEYS_THRESHOLD {
             report.next = Some(lease.id);
             break;

@@ -22,8 +22,7 @@ use axum::{
 };
 use http::Request;
 use kv_core::{
-    Command, KeyRange, Position, StandbyChange, StandbyError,
-    internals::{AccessRequest, Lineage, PrimaryTerm},
+    AccessRequest, Command, KeyRange, Lineage, Position, PrimaryTerm, StandbyChange, StandbyError,
 };
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 use tokio::time::Instant;

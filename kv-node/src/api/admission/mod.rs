@@ -16,7 +16,7 @@ use kv_proto::internals::{
     hold::{Client, HoldPolicy},
     retry::method_of_path,
 };
-use kv_serve::internals::{GateAction, GatePolicy, StartupGate};
+use kv_serve::{GateAction, GatePolicy, StartupGate};
 use tokio::{
     sync::{SetOnce, watch},
     time::{Instant, sleep, timeout},

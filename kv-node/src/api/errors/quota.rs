@@ -1,6 +1,6 @@
 //! The message for a write that exceeds a prefix quota.
 
-use kv_core::internals::{ExceededLimit, QuotaViolation};
+use kv_core::{ExceededLimit, QuotaViolation};
 use kv_proto::internals::messages::PREFIX_QUOTA_EXCEEDED;
 
 use crate::overview::remedies::{COMPACTION_EFFECT, pasteable_argument, raise_quota_command};

@@ -9,9 +9,8 @@
 use std::time::Duration;
 
 use kv_core::{
-    AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
-    Secret,
-    internals::{AccessRequest, QUOTA_ROLE, affects_quota_role},
+    AccessRequest, AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind,
+    PermissionRange, QUOTA_ROLE, Secret, affects_quota_role,
 };
 use kv_proto::{
     Method, authpb,

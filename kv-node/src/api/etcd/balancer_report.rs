@@ -3,7 +3,7 @@
 //! Every user may list the members, but a report puts names and links into the console of
 //! administrators. Only the users that [`REPORTER_NAME`] describes may therefore send one.
 
-use kv_core::internals::AccessRequest;
+use kv_core::AccessRequest;
 use kv_proto::internals::balancers::{REPORT_DENIED_HEADER, REPORT_HEADER, REPORTER_NAME};
 use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};

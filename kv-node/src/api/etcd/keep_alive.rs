@@ -12,7 +12,7 @@ use futures::{
     Stream, StreamExt,
     stream::{self, Fuse, FuturesUnordered},
 };
-use kv_core::internals::AccessRequest;
+use kv_core::AccessRequest;
 use kv_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};

@@ -7,8 +7,8 @@ use std::{pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
 use kv_core::{
-    Command, Error, LeaseGrant, LeaseRevoke,
-    internals::{AccessRequest, CommandResponse, implicit_lease_id},
+    AccessRequest, Command, Error, LeaseGrant, LeaseRevoke, Response as CommandResponse,
+    implicit_lease_id,
 };
 use kv_proto::{
     Method,

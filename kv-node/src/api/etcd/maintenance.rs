@@ -16,15 +16,15 @@ use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use kv_core::{Alarm, AlarmChange, AlarmKind, Command, internals::AccessRequest};
-use kv_process::internals::format_with_causes;
+use kv_core::{AccessRequest, Alarm, AlarmChange, AlarmKind, Command};
+use kv_process::words::format_with_causes;
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
     internals::erase_log::{ENABLED, ERASE_LOG_HEADER, LOG_ERASED_HEADER},
     internals::hold::Client as ClientKind,
 };
-use kv_store::{Store, StoreFault, internals};
+use kv_store::{Store, StoreFault};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
@@ -218,7 +218,7 @@ impl MaintenanceService {
     /// Erases compacted values. Frees as much space as possible even on failure.
     async fn erase_compacted(&self) -> Result<(), ApiError> {
         for _ in 0..ERASE_ATTEMPTS_MAX {
-            let is_erased = self.run_blocking_on_store(internals::erase).await?;
+            let is_erased = self.run_blocking_on_store(Store::erase).await?;
             if is_erased {
                 return Ok(());
             }
@@ -227,7 +227,7 @@ impl MaintenanceService {
 
         // A snapshot in progress still prevents the erasure, so only free the space that is already
         // unused.
-        self.run_blocking_on_store(internals::reclaim_disk_space)
+        self.run_blocking_on_store(Store::reclaim_disk_space)
             .await?;
         Err(MaintenanceError::SnapshotInProgress.into())
     }

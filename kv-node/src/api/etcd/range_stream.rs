@@ -6,7 +6,7 @@
 //! stream ends with etcd's error for that. It also ends when the caller loses its permission.
 
 use futures::Stream;
-use kv_core::{KeyRange, Range, SortOrder, SortTarget, internals::AccessRequest};
+use kv_core::{AccessRequest, KeyRange, Range, SortOrder, SortTarget};
 use kv_proto::etcdserverpb as pb;
 use kv_store::RangePieces;
 use tonic::Status;

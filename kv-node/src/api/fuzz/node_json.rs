@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, fmt::Debug};
 
-use kv_backup::internals::RevisionChange;
-use kv_core::internals::{EndedLeases, RevisionSkip};
+use kv_backup::RevisionChange;
+use kv_core::{EndedLeases, RevisionSkip};
 use kv_proto::internals::{
     balancers::{Balancer, LISTED_INSTANCES_MAX},
     lease_prune::PruneRequest,

@@ -96,7 +96,7 @@ fn convert_hex_id(kind: &Kind, value: &mut Value) {
     let hexadecimal = value
         .as_str()
         .filter(|text| text.contains(char::is_alphabetic));
-    match (hexadecimal.and_then(kv_process::internals::parse_id), kind) {
+    match (hexadecimal.and_then(kv_process::numbers::parse_id), kind) {
         (Some(id), Kind::Int64) => *value = id.cast_signed().into(),
         (Some(id), Kind::Uint64) => *value = id.into(),
         _ => {}

@@ -24,7 +24,7 @@ use std::{
 
 use http::{Extensions, HeaderMap};
 use kv_proto::internals::hold::time_left;
-use kv_serve::internals::{Allocation, FairPool};
+use kv_serve::{Allocation, FairPool};
 use metrics::Gauge;
 use tokio::{
     sync::{Notify, Semaphore},

@@ -1,7 +1,7 @@
 //! The keys that a write returns: previous values, and the ranges of a transaction.
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, DeleteRange, Op, Range, Txn, internals::AccessRequest};
+use kv_core::{AccessRequest, Caller, Command, DeleteRange, Op, Range, Txn};
 use kv_store::Store;
 
 /// Writes that return at most this many keys never wait for memory. These include Kubernetes'

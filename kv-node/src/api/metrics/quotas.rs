@@ -3,7 +3,7 @@
 //! Anyone can read `/metrics`, so labels contain only prefixes that root has configured, and never
 //! the name of a key.
 
-use kv_core::internals::{QuotaStatus, has_quotas, quota_statuses};
+use kv_core::QuotaStatus;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
@@ -12,12 +12,12 @@ use crate::{node::Node, runtime::blocking::block_in_place};
 
 /// Renders the current quotas. A recorder never forgets a series, so each call uses a new one.
 pub(super) fn render(node: &Node) -> String {
-    if !node.store().with_state(has_quotas) {
+    if !node.store().with_state(kv_core::State::has_quotas) {
         return String::new();
     }
 
     block_in_place(|| {
-        let statuses = node.store().with_state(quota_statuses);
+        let statuses = node.store().with_state(kv_core::State::quota_statuses);
         let recorder = PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&recorder, || {
             catalog::describe();

@@ -1,9 +1,7 @@
 //! Records requests in the audit log and in the per-client request counts. If both are disabled,
 //! the cost is two checks.
 
-use kv_core::{
-    Caller, Command, Error, KeyRange, Op, Response, Txn, internals::QuotaChange, prefix_end,
-};
+use kv_core::{Caller, Command, Error, KeyRange, Op, QuotaChange, Response, Txn, prefix_end};
 
 use crate::{
     api::errors::{ApiError, ExecutionStatus},

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kv_core::{Caller, Command, Range, RangeResult, Response, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
-use kv_store::{RangePieces, SweepStep, internals::skipped};
+use kv_store::{RangePieces, SweepStep};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, watch},
     time::Instant,
@@ -415,8 +415,8 @@ impl Api {
     fn reject_skipped_revision(&self, range: &Range) -> Result<(), ApiError> {
         let store = self.0.node.store();
         if range.revision > 0
-            && skipped::may_have_skipped(store)
-            && block_in_place(|| skipped::end_of_skip(store, range.revision))?.is_some()
+            && store.may_have_skipped()
+            && block_in_place(|| store.end_of_skip(range.revision))?.is_some()
         {
             return Err(kv_core::Error::Compacted.into());
         }

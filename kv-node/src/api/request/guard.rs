@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures::TryFutureExt;
-use kv_core::internals::AccessRequest;
+use kv_core::AccessRequest;
 use kv_proto::{Method, Service, internals::hold::HoldPolicy};
 use tonic::Status;
 

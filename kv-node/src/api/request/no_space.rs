@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kv_core::{AlarmKind, Command, Error, internals::quota_violation};
+use kv_core::{AlarmKind, Command, Error};
 use tokio::time::Instant;
 
 use crate::{api::errors::ApiError, node::Node};
@@ -29,7 +29,7 @@ pub(super) async fn identify_cause(node: &Node, command: &Command, revision: i64
 
     let violation = node
         .store()
-        .with_state(|state| quota_violation(state, command, revision));
+        .with_state(|state| state.quota_violation(command, revision));
     match violation {
         Some(violation) => ApiError::PrefixQuotaExceeded(Box::new(violation)),
         None => Error::NoSpace.into(),

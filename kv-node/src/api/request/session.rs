@@ -24,9 +24,8 @@ use futures::{
 };
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
-    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Response,
-    StandbyError, Txn,
-    internals::{AccessRequest, raise_requested_ttls},
+    AccessRequest, AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range,
+    RangeResult, Response, StandbyError, Txn, raise_requested_ttls,
 };
 use kv_proto::{
     Method,

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_core::{AuthError, Caller, Error, internals::AccessRequest};
+use kv_core::{AccessRequest, AuthError, Caller, Error};
 use tokio::sync::watch;
 
 use super::session::Session;

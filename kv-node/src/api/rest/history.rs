@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, request::Parts};
-use kv_core::{Error, internals::AccessRequest};
+use kv_core::{AccessRequest, Error};
 use kv_process::time;
 use kv_proto::history::Moment;
 

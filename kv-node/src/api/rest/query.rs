@@ -311,7 +311,7 @@ where
     N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy,
 {
     // `ungrouped` removes thousands separators, as in `1,433`.
-    match kv_process::internals::strip_thousands_separators(text).parse::<N>() {
+    match kv_process::numbers::strip_thousands_separators(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
         _ => Err(bad_query(format!(
             "{name} must be a whole number from {min} to {max}"

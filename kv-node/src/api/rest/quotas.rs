@@ -9,12 +9,8 @@ use axum::{
 use bytes::Bytes;
 use http::{Method, Request, Uri};
 use kv_core::{
-    AuthError, Error, KeyRange,
-    internals::{
-        AccessRequest, PREFIX_BYTES_MAX, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError,
-        QuotaStatus, check_quota_change, prefix_usage, quota_statuses,
-    },
-    prefix_end,
+    AccessRequest, AuthError, Error, KeyRange, PREFIX_BYTES_MAX, QUOTAS_MAX, Quota, QuotaChange,
+    QuotaChangeError, QuotaStatus, prefix_end,
 };
 use kv_proto::internals::quotas::{QuotaEntry, QuotaLimits, QuotaList};
 use serde_json::{Value, json};
@@ -68,7 +64,7 @@ async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
     let node = session.node();
     // `run_scan` runs a read of many keys once it is this client's turn.
     let mut statuses = session
-        .run_scan(|| node.store().with_state(quota_statuses))
+        .run_scan(|| node.store().with_state(kv_core::State::quota_statuses))
         .await;
     statuses.retain(|status| {
         let end = prefix_end(&status.quota.prefix);
@@ -121,7 +117,9 @@ async fn keep_omitted_limits(
 
     authorize_change(session, &QuotaChange::Set(quota.clone())).await?;
     let store = session.node().store();
-    let statuses = session.run_scan(|| store.with_state(quota_statuses)).await;
+    let statuses = session
+        .run_scan(|| store.with_state(kv_core::State::quota_statuses))
+        .await;
     let mut quotas = statuses.into_iter().map(|status| status.quota);
     if let Some(current) = quotas.find(|current| current.prefix == quota.prefix) {
         if is_omitted("bytes_max") {
@@ -189,7 +187,7 @@ async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Pro
 
     let node = session.node();
     node.store()
-        .with_state(|state| check_quota_change(state, change))
+        .with_state(|state| state.check_quota_change(change))
         .map_err(to_problem)?;
 
     if !node.may_use_after_poll(Feature::PrefixQuotas).await {
@@ -224,12 +222,13 @@ fn to_problem(error: QuotaChangeError) -> Problem {
 
 /// The status of a quota that was just set, even if another request has already replaced it.
 fn current_status(state: &kv_core::State, quota: Quota) -> QuotaStatus {
-    let stored = quota_statuses(state)
+    let stored = state
+        .quota_statuses()
         .into_iter()
         .find(|status| status.quota == quota);
 
     stored.unwrap_or_else(|| QuotaStatus {
-        usage: prefix_usage(state, &quota.prefix),
+        usage: state.prefix_usage(&quota.prefix),
         quota,
         rejected_writes: 0,
     })

@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, Uri};
-use kv_core::internals::{AccessRequest, KeySelector};
+use kv_core::{AccessRequest, KeySelector};
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
 use super::query::{Query, RewriteQuery};

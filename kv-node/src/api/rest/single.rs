@@ -8,8 +8,8 @@ use axum::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use kv_core::{
-    Command, DeleteRange, Error, KeyValue, LeaseRevoke, Put, Range, Revision,
-    internals::{CommandResponse, ttl_request},
+    Command, DeleteRange, Error, KeyValue, LeaseRevoke, Put, Range, Response as CommandResponse,
+    Revision, ttl_request,
 };
 use serde_json::json;
 
@@ -83,7 +83,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         // Renders a Kubernetes object as text; any other value is sent unchanged. That may take
         // long, so `run_scan` keeps it from blocking other tasks.
         session
-            .run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
+            .run_scan(|| kv_values::render_kubernetes_object(&kv.value))
             .await
     } else {
         None

@@ -12,8 +12,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use kv_core::{
-    Author, Authorship, Revision,
-    internals::{EndedLeases, KeyWrites, derived_ttl_s, is_implicit_lease, lease_of_key},
+    Author, Authorship, EndedLeases, KeyWrites, Revision, derived_ttl_s, is_implicit_lease,
 };
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::Store;
@@ -224,7 +223,7 @@ impl<'a> LeaseHistory<'a> {
 
     /// The implicit lease to which the key is attached now, if any.
     pub(super) fn current(&self, key: &[u8]) -> Option<RestoredLease> {
-        let id = self.store.with_state(|state| lease_of_key(state, key));
+        let id = self.store.with_state(|state| state.lease_of_key(key));
         is_implicit_lease(id, key).then(|| self.existing(id))?
     }
 

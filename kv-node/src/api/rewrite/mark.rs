@@ -7,7 +7,7 @@
 //! The parts of a large rewrite have the same `part_of`. A revision's author is the user and
 //! address that wrote it.
 
-use kv_core::{Author, Authorship, internals::EndedLeases};
+use kv_core::{Author, Authorship, EndedLeases};
 use kv_proto::history::Mark;
 use kv_store::Store;
 

@@ -31,7 +31,7 @@ mod ttl_tests;
 pub(super) mod upload;
 
 use futures::{StreamExt, TryStreamExt};
-use kv_core::{Command, Error, LeaseGrant, Response, internals::AccessRequest};
+use kv_core::{AccessRequest, Command, Error, LeaseGrant, Response};
 use kv_proto::rewrite::Report;
 use tokio::time::Instant;
 

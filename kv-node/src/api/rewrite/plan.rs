@@ -6,10 +6,8 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, Error, KeyValue, Put, Revision,
-    internals::{
-        KeyWrites, ValueLocation, derived_ttl_s, is_implicit_lease, lease_of_key, ttl_request,
-    },
+    Caller, Command, Error, KeyValue, KeyWrites, Put, Revision, ValueLocation, derived_ttl_s,
+    is_implicit_lease, ttl_request,
 };
 use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
@@ -282,7 +280,7 @@ impl Planner<'_> {
         }
 
         let key = &candidate.key;
-        candidate.current.is_some() && self.store.with_state(|state| lease_of_key(state, key)) != 0
+        candidate.current.is_some() && self.store.with_state(|state| state.lease_of_key(key)) != 0
     }
 
     /// The put that gave the key the lease of its target value, if that is an implicit lease and

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_core::Revision;
 use kv_proto::rewrite::{Change, Data, Report};
 use kv_store::{Store, StoreFault};
-use kv_values::internals::{diff, title as kubernetes_title};
+use kv_values::{diff, title as kubernetes_title};
 
 /// Maximum number of keys that a report lists.
 pub(in crate::api) const REPORTED_KEYS_MAX: usize = 100;

@@ -4,7 +4,7 @@
 //! has written it.
 
 use bytes::Bytes;
-use kv_core::internals::KeySelector;
+use kv_core::KeySelector;
 
 use super::error::quote_key;
 

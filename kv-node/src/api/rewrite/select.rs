@@ -10,11 +10,11 @@ use std::{cell::Cell, collections::BTreeSet};
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Error, KeyRange, Range,
-    internals::{AccessRequest, KeySelector, KeyWrites, ValueLocation, shortest_separator},
+    AccessRequest, Caller, Error, KeyRange, KeySelector, KeyWrites, Range, ValueLocation,
+    shortest_separator,
 };
 use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
-use kv_store::{HistoryError, HistoryLimits, Store, internals::skipped};
+use kv_store::{HistoryError, HistoryLimits, Store};
 
 use super::{
     error::RewriteError,
@@ -106,7 +106,7 @@ impl CandidateFinder<'_> {
             Err(Error::FutureRevision.into())
         } else if revision < self.store.compacted() {
             Err(Error::Compacted.into())
-        } else if skipped::end_of_skip(self.store, revision)?.is_some() {
+        } else if self.store.end_of_skip(revision)?.is_some() {
             Err(RewriteError::Skipped { revision })
         } else {
             Ok(())

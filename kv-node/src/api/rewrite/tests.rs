@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Op, Put, Range, Response, Txn,
-    internals::KeySelector,
+    Caller, Command, DeleteRange, KeySelector, LeaseGrant, LeaseRevoke, Op, Put, Range, Response,
+    Txn,
 };
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::{Options, Store};

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, Compact, DeleteRange, LeaseExpire, LeaseGrant, LeaseRevoke, Put, Range,
-    Response,
-    internals::{KeySelector, LogCommand, implicit_lease_id, lease_of_key, ttl_request},
+    Caller, Command, Compact, DeleteRange, KeySelector, LeaseExpire, LeaseGrant, LeaseRevoke,
+    LogCommand, Put, Range, Response, implicit_lease_id, ttl_request,
 };
 use kv_store::Store;
 
@@ -89,8 +88,9 @@ impl Fixture {
         };
 
         let index = self.store.applied().map_or(1, |point| point.index + 1);
-        let applied =
-            kv_store::internals::apply(&self.store, &[(index, Some(entry))], Bytes::new());
+        let applied = self
+            .store
+            .apply_entries(&[(index, Some(entry))], Bytes::new());
         applied.unwrap().outcomes.remove(0).result.unwrap()
     }
 
@@ -123,7 +123,7 @@ impl Fixture {
 
     fn lease_of(&self, key: &str) -> i64 {
         self.store
-            .with_state(|state| lease_of_key(state, key.as_bytes()))
+            .with_state(|state| state.lease_of_key(key.as_bytes()))
     }
 
     fn compact(&self) {

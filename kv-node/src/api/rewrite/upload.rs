@@ -8,10 +8,7 @@
 
 use std::{borrow::Cow, fmt};
 
-use kv_core::{
-    Caller, KeyRange,
-    internals::{AccessRequest, KeySelector},
-};
+use kv_core::{AccessRequest, Caller, KeyRange, KeySelector};
 use kv_proto::rewrite::{self, Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::Store;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};

@@ -4,7 +4,7 @@
 use std::{env, sync::Arc};
 
 use http::Extensions;
-use kv_serve::internals::{Allocation, abort_response_on_eviction};
+use kv_serve::{Allocation, abort_response_on_eviction};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use crate::runtime::resources::memory_limit_bytes;
@@ -75,9 +75,8 @@ impl Reservation {
         exclusive_permit: Option<OwnedSemaphorePermit>,
         on_free: Arc<Notify>,
     ) -> Reservation {
-        // `moves` marks the allocation as in constant use, so that it does not count as stalled
-        // while the response is built.
-        allocation.moves();
+        // The allocation must not count as stalled while the response is built.
+        allocation.mark_always_active();
         Reservation {
             allocation,
             exclusive_permit,
@@ -97,8 +96,8 @@ impl Reservation {
     pub(super) fn take_from_extensions(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
         reservation.exclusive_permit = None;
-        // `moved` records progress and ends that constant use, so the stall timeout starts now.
-        reservation.allocation.moved();
+        // The stall timeout starts now.
+        reservation.allocation.record_progress();
         abort_response_on_eviction(&reservation.allocation);
         Some(reservation)
     }

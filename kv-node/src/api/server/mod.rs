@@ -36,11 +36,8 @@ use axum::response::Response;
 use http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
 use kv_serve::{
-    Clients, Listener, LocalListener, Port, Sender, Timing, client_of,
-    internals::{
-        Allocation, FairPool, FileBudget, RejectionCallback, bind_host, bind_ipv6_only,
-        on_rejected_connection, on_rejected_request, on_rejected_reservation,
-    },
+    Allocation, Clients, FairPool, FileBudget, Listener, LocalListener, Port, RejectionCallback,
+    Sender, Timing, bind_host, bind_ipv6_only, client_of,
 };
 use kv_tls::ServerTls;
 use tokio_util::sync::CancellationToken;
@@ -141,9 +138,11 @@ impl PortLimits {
             })
         };
 
-        on_rejected_connection(&self.clients, recorder(Limit::Connections));
-        on_rejected_request(&self.clients, recorder(Limit::Requests));
-        on_rejected_reservation(&self.memory, recorder(Limit::MessageMemory));
+        self.clients
+            .on_rejected_connection(recorder(Limit::Connections));
+        self.clients.on_rejected_request(recorder(Limit::Requests));
+        self.memory
+            .on_rejected_reservation(recorder(Limit::MessageMemory));
     }
 
     /// Limits for ports that only serve probes and metrics. They are separate from the clients'

@@ -19,7 +19,7 @@ use futures::FutureExt;
 use http::{Request, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
-use kv_serve::internals::{Allocation, FairPool};
+use kv_serve::{Allocation, FairPool};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 

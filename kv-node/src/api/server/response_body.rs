@@ -7,8 +7,7 @@
 //! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON
 //! gateway, such as OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
 //!
-//! The memory pool can evict allocations that make no progress. `Allocation::moved` records
-//! progress, and `Allocation::moves` counts as constant progress until the next `moved`.
+//! The memory pool can evict allocations that make no progress.
 
 use std::{
     net::IpAddr,
@@ -24,7 +23,7 @@ use axum::{BoxError, body::Body};
 use bytes::Bytes;
 use http::{Response, Version};
 use http_body::{Frame, SizeHint};
-use kv_serve::internals::{Allocation, FairPool, abort_response_on_eviction};
+use kv_serve::{Allocation, FairPool, abort_response_on_eviction};
 use tonic::Status;
 
 use super::{SMALL_MESSAGE_BYTES, memory::Reservation, out_of_memory};
@@ -124,7 +123,7 @@ impl ResponseBody {
         let reserved = self.reservation.as_ref().map(Reservation::allocation);
         if let Some(allocation) = self.allocation.as_ref().or(reserved) {
             // The client has taken the previous piece, so it is making progress.
-            allocation.moved();
+            allocation.record_progress();
         }
         Some(
             self.unsent
@@ -142,12 +141,12 @@ impl ResponseBody {
             return http_body::Body::poll_frame(body, context);
         };
 
-        reservation.allocation().moves();
+        reservation.allocation().mark_always_active();
         let frame = ready!(http_body::Body::poll_frame(body, context));
         if let Some(Ok(frame)) = &frame {
             reservation.resize(frame.data_ref().map_or(0, Bytes::len));
         }
-        reservation.allocation().moved();
+        reservation.allocation().record_progress();
         Poll::Ready(frame)
     }
 

@@ -19,10 +19,7 @@ use std::{
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture};
-use kv_serve::{
-    Upgrade,
-    internals::{Allocation, FairPool, abort_response_on_eviction},
-};
+use kv_serve::{Allocation, FairPool, Upgrade, abort_response_on_eviction};
 use kv_tls::AnyStream;
 use parking_lot::Mutex;
 use tokio::{
@@ -184,7 +181,7 @@ async fn send(
             }
             if let Some(allocation) = allocation {
                 // Records progress, so that the allocation does not count as stalled.
-                allocation.moved();
+                allocation.record_progress();
             }
             kind = Data::Continue;
         }
@@ -308,8 +305,7 @@ mod tests {
         let closed = loop {
             // Each of them holds less than the socket.
             let other = memory.place(Ipv4Addr::new(127, 0, 1, others.len() as u8).into(), 1 << 16);
-            // `moves` marks an allocation as in constant use, so that it never stalls.
-            others.push(other.inspect(Allocation::moves));
+            others.push(other.inspect(Allocation::mark_always_active));
             tokio::task::yield_now().await;
             if let Some(message) = client.next().now_or_never() {
                 break message.unwrap().unwrap();

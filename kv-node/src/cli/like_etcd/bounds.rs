@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Arg;
 use kv_process::{
     duration,
-    internals::{parse_integer, trim_and_unquote},
+    settings::{parse_integer, trim_and_unquote},
 };
 
 /// What etcd uses instead of an invalid `--bcrypt-cost`.

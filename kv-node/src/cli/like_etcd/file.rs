@@ -6,10 +6,7 @@
 use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, Command};
-use kv_process::{
-    internals::parse_integer,
-    settings::{self, similar as find_similar_name},
-};
+use kv_process::settings::{self, parse_integer, similar as find_similar_name};
 
 use super::{
     Argument, IgnoredSetting, find_flag, flag_names,

@@ -2,7 +2,7 @@
 //! file, misspelled in it, or in a part of it that has no effect.
 
 use clap::Command;
-use kv_process::{internals::trim_and_unquote, settings};
+use kv_process::settings::{self, trim_and_unquote};
 
 use super::{Argument, find_flag};
 use crate::cli::{ETCD_LINK_FLAG, etcd_flags, persisted::DATA_DIR_EXTENSION, similar_dirs};

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use kv_process::internals::srv_urls;
+use kv_process::srv_urls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -17,7 +17,7 @@ pub(crate) mod unstarted;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_process::internals::srv_urls;
+use kv_process::srv_urls;
 use tokio::time::timeout;
 
 use crate::format::types::Member;

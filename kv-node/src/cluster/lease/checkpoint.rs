@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kv_core::{Command, LeaseExpire, internals::LogCommand};
+use kv_core::{Command, LeaseExpire, LogCommand};
 use tokio::time::Instant;
 
 use super::{

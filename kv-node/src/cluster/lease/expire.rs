@@ -13,10 +13,7 @@
 
 use std::time::Duration;
 
-use kv_core::{
-    Caller, Command, LeaseExpire, LeaseRenew,
-    internals::{LogCommand, lease_grants},
-};
+use kv_core::{Caller, Command, LeaseExpire, LeaseRenew, LogCommand};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -87,7 +84,7 @@ impl LeaseExpirer {
     async fn revoke_replaced(&self) -> Option<usize> {
         let term = self.keeper.leadership.leading_term()?;
         let ids: Vec<i64> = self.keeper.store.with_state(|state| {
-            let replaced = lease_grants(state).replaced().take(REPLACED_IDS_MAX);
+            let replaced = state.lease_grants().replaced().take(REPLACED_IDS_MAX);
             // A standby copies the revocations of its source.
             let is_standby = state.source().is_some();
             (!is_standby).then(|| replaced.collect())

@@ -7,7 +7,7 @@
 //! announced, and not recorded when it is created. That also covers clusters that were restored,
 //! recovered, or created by an earlier release.
 
-use kv_process::internals::shell_quote;
+use kv_process::shell::shell_quote;
 
 use crate::{cluster::bootstrap::DEFAULT_TOKEN, format::types::Member};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use parking_lot::Mutex;
 
 use crate::{

@@ -3,7 +3,7 @@
 //! A frame is one encoded value with a checksum.
 
 use bytes::Bytes;
-use kv_core::{Command, internals::LogCommand};
+use kv_core::{Command, LogCommand};
 use kv_store::SnapshotHeader;
 use kv_wal::Position;
 use openraft::{

@@ -10,11 +10,8 @@
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
-use kv_core::{
-    Outcome, Record, Revision, Source, State,
-    internals::{LogCommand, Role, WriteCounts, lease_grants, role},
-};
-use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
+use kv_core::{LogCommand, Outcome, Record, Revision, Role, Source, State, WriteCounts};
+use kv_store::{LogEntry, PreparedSnapshot, SnapshotView, Store, StoreFault};
 use kv_wal::Wal;
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -233,7 +230,7 @@ impl StateMachine {
 
         if has_skipped_revisions
             || self.store.compacted() > next_revision
-            || matches!(self.store.with_state(role), Role::Seeding { .. })
+            || matches!(self.store.with_state(State::role), Role::Seeding { .. })
         {
             self.resync_watches_from_store()
         } else {
@@ -265,7 +262,7 @@ impl StateMachine {
 
     fn leases_by_writes(&self) -> WriteCounts {
         self.store
-            .with_state(|state| lease_grants(state).by_writes())
+            .with_state(|state| state.lease_grants().by_writes())
     }
 
     fn applied_term(&self) -> u64 {
@@ -405,10 +402,10 @@ impl StateMachine {
         let started_at = Instant::now();
 
         loop {
-            let apply = || kv_store::internals::apply(&self.store, entries, encoded_point.clone());
+            let apply = || self.store.apply_entries(entries, encoded_point.clone());
             // `block_in_place` wakes another thread, so it is only used if the store may block on
             // the disk.
-            let applied = if kv_store::internals::apply_may_block(&self.store, entries) {
+            let applied = if self.store.apply_may_block(entries) {
                 block_in_place(apply)
             } else {
                 apply()

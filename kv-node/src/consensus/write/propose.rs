@@ -17,10 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_core::{
-    Caller, Command, Outcome,
-    internals::{Amendment, LogCommand, QuotaChange, requests_ttl},
-};
+use kv_core::{Amendment, Caller, Command, LogCommand, Outcome, QuotaChange, requests_ttl};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 

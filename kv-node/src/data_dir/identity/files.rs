@@ -15,8 +15,8 @@ use std::{
 };
 
 use kv_backup::RESTORE_FILE;
-use kv_process::{internals::durable, private};
-use kv_wal::internals::incidents::{self, exists};
+use kv_process::{durable, private};
+use kv_wal::incidents::{self, exists};
 use serde::{Deserialize, de::Error as _};
 
 use super::{
@@ -76,7 +76,7 @@ fn read(dir: &Path, name: &str) -> Result<Option<IdentityFile>, DirError> {
 
 /// The member whose log is in a data directory.
 pub(super) fn log_owner(dir: &Path) -> Option<u64> {
-    kv_wal::internals::log_id(&dir.join(LOG_DIR))
+    kv_wal::log_id(&dir.join(LOG_DIR))
 }
 
 /// Whether the directory has a store, a log or a backup. Without any, the identity's copy is a

@@ -7,8 +7,8 @@
 //! An amendment is a change of this configuration.
 
 use bytes::Bytes;
-use kv_backup::internals::LogEnd;
-use kv_core::{Secret, internals::Lineage};
+use kv_backup::LogEnd;
+use kv_core::{Lineage, Secret};
 use serde::{Deserialize, Serialize};
 
 use crate::format::FormatError;

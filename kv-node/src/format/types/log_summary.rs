@@ -85,7 +85,7 @@ fn are_known_and_different(left: Option<u64>, right: Option<u64>) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "SummaryFields", into = "SummaryFields")]
 pub(crate) struct LogSummary {
-    /// The ID of the cluster's history, see [`kv_core::internals::Lineage`].
+    /// The ID of the cluster's history, see [`kv_core::Lineage`].
     pub lineage: Option<u64>,
     /// The latest terms in ascending order, without a gap. Empty for an empty log.
     pub terms: Vec<TermRecord>,

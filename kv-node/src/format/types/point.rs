@@ -1,7 +1,7 @@
 //! How far a store has applied the log.
 
 use bytes::Bytes;
-use kv_core::{Error, Response, StandbyError, internals::LogCommand};
+use kv_core::{Error, LogCommand, Response, StandbyError};
 use kv_store::Store;
 
 use super::{LogId, SnapshotMeta, StoredMembership};

@@ -13,7 +13,6 @@ use kv_archive::{Archive, ArchiveError};
 use kv_core::State;
 use tokio::time::sleep;
 
-use super::lineage_id;
 use crate::{
     cluster::status::Check,
     node::{Node, change_stream::POLL_INTERVAL},
@@ -40,7 +39,7 @@ impl ArchiveContents {
     /// Whether it may hold data that an empty cluster lacks. Users, roles and leases take no
     /// revision and may be encrypted, so any timeline of another lineage counts.
     fn has_data_missing_from(&self, node: &Node) -> bool {
-        let own_id = lineage_id(node);
+        let own_id = node.recorded_lineage_id();
         self.has_keys || self.lineage_ids.iter().any(|id| Some(*id) != own_id)
     }
 }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use kv_archive::{ArchiveError, Head, Successor, internals::Fence};
-use kv_core::internals::{Epoch, Lineage};
+use kv_archive::{ArchiveError, Fence, Head, Successor};
+use kv_core::{Epoch, Lineage};
 use tokio::time::sleep;
 
 use super::{Archiver, record_result};

@@ -87,11 +87,6 @@ fn publish_report(node: &Node, report: Option<copies::Archive>) {
     node.inner.archive_and_standby_status.lock().archive = report;
 }
 
-fn lineage_id(node: &Node) -> Option<u64> {
-    let config = node.cluster_config();
-    config.history.as_ref().map(|lineage| lineage.id)
-}
-
 fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -294,7 +289,7 @@ impl Archiver<'_> {
 
         // After a failed upload, the previous head stays valid unless the cluster has moved to
         // another lineage.
-        let lineage_id = lineage_id(self.node);
+        let lineage_id = self.node.recorded_lineage_id();
         let previous_head = state.head.take().filter(|head| {
             head.header
                 .lineage()

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use kv_core::internals::LogCommand;
+use kv_core::LogCommand;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 

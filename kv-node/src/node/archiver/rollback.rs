@@ -9,14 +9,11 @@
 
 use std::time::Duration;
 
-use kv_archive::{ArchiveError, Header, Shipper, Timeline, internals::highest_revision};
-use kv_core::{
-    Source, StandbyChange,
-    internals::{Lineage, LogCommand, RevisionSkip},
-};
+use kv_archive::{ArchiveError, Header, Shipper, Timeline, highest_revision};
+use kv_core::{Lineage, LogCommand, RevisionSkip, Source, StandbyChange};
 use tokio::time::{sleep, timeout};
 
-use super::{Archiver, lineage_id, source::ChangeSource};
+use super::{Archiver, source::ChangeSource};
 use crate::{
     format::types::AppliedClusterConfig,
     node::{
@@ -33,8 +30,8 @@ const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the archive shows a rollback, returns once the leader has stopped the cluster's writes.
 pub(crate) async fn wait_until_handled(node: &Node, options: &ArchiveAndStandbyOptions) {
     test_only_bug!("rolled-back-cluster-serves-unchecked" => return);
-    let lineage_at_start = lineage_id(node);
-    let is_handled = || node.is_standby() || lineage_id(node) != lineage_at_start;
+    let lineage_at_start = node.recorded_lineage_id();
+    let is_handled = || node.is_standby() || node.recorded_lineage_id() != lineage_at_start;
     if is_handled() || !is_rolled_back(node, options).await {
         return;
     }

@@ -5,11 +5,8 @@
 
 use std::time::Duration;
 
-use kv_archive::{
-    ArchiveError, Cluster, Shipper,
-    internals::{MISSING_ENCRYPTION_KEY, WriterIdentity},
-};
-use kv_backup::internals::LogTerms;
+use kv_archive::{ArchiveError, Cluster, MISSING_ENCRYPTION_KEY, Shipper, WriterIdentity};
+use kv_backup::LogTerms;
 use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 

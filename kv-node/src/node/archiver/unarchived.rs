@@ -15,7 +15,7 @@ use std::{fs, io, ops::Range, path::Path, sync::atomic::Ordering, time::Duration
 use kv_core::State;
 use kv_store::{
     Store,
-    internals::retained::{self, Checkpoint},
+    retained::{self, Checkpoint},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

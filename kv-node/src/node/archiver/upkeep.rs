@@ -5,11 +5,8 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use kv_archive::{
-    ArchiveError, Head, Point, Reached,
-    internals::{AuditResult, Auditor, alternative_timelines},
-};
-use kv_core::internals::Epoch;
+use kv_archive::{ArchiveError, AuditResult, Auditor, Head, Point, Reached, alternative_timelines};
+use kv_core::Epoch;
 use kv_proto::copies;
 use tokio::time::{Instant, sleep};
 

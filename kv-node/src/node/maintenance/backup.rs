@@ -22,15 +22,14 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::{
-    BackupError, Changes as RestoreChanges, Founder, RESTORE_FILE,
+    BackupError, BackupOrigin, Changes as RestoreChanges, Founder, LogTerms, RESTORE_FILE,
+    RevisionChange, Term,
     etcd::{self, Database, Summary},
-    internals::{
-        BackupOrigin, LogTerms, RevisionChange, Term, records_ending_at, write_with_origin,
-    },
     legacy::Decoder,
+    records_ending_at, write_with_origin,
 };
-use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
-use kv_process::internals::{EscapeControls, durable, inherit_panic_handling};
+use kv_core::{MetadataEntry, Position, Record, Revision, Role};
+use kv_process::{durable, panics::inherit_panic_handling, plain::EscapeControls};
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
@@ -131,7 +130,7 @@ async fn start_stream(
 ) {
     // A simulation has only one thread, and its stores are small. So the queue takes the whole
     // backup there.
-    let is_simulated = kv_store::internals::is_driven_by_caller(&store);
+    let is_simulated = store.is_driven_by_caller();
     let (sender, receiver) = mpsc::channel(if is_simulated {
         Semaphore::MAX_PERMITS
     } else {

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::{
-    Store,
-    internals::{EraseStep, erase_step, retained},
-};
+use kv_store::{EraseStep, Store, retained};
 use tokio::time::Instant;
 
 use super::sweep::pause_after_slice;
@@ -32,7 +29,7 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
         let now = unix_time();
         let started_at = Instant::now();
         // Each step does a short slice of the work, so that clients are not held up.
-        let pause = match spawn_blocking(move || erase_step(&store, now, ERASE_DELAY)).await {
+        let pause = match spawn_blocking(move || store.erase_step(now, ERASE_DELAY)).await {
             // There may be more to erase. The pause is proportional to the duration of the step.
             Ok(Ok(EraseStep::Worked)) => pause_after_slice(started_at.elapsed()),
             Ok(Ok(EraseStep::Waiting)) => BLOCKED_POLL_INTERVAL,

@@ -9,7 +9,6 @@
 use std::{io, time::Duration};
 
 use kv_store::StoreFault;
-use kv_wal::internals::{has_sealed_segments, seal_segments};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::{
     task::JoinError,
@@ -67,12 +66,12 @@ async fn seal_and_purge(node: &Node) -> Result<(), EraseLogError> {
     let wal = node.wal().clone();
     wait_until_durable(|done| wal.append(Vec::new(), done)).await?;
 
-    if let Some(last_index) = spawn_blocking(move || seal_segments(&wal)).await?? {
+    if let Some(last_index) = spawn_blocking(move || wal.seal_segments()).await?? {
         wait_until_unneeded(node, last_index).await?;
         purge(node, last_index).await?;
     }
 
-    while has_sealed_segments(node.wal()) {
+    while node.wal().has_sealed_segments() {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -21,7 +21,7 @@ use futures::StreamExt;
 use kv_core::{Command, Revision};
 use kv_store::{
     EngineError, Scrub, Store, StoreFault,
-    internals::repair::{self, RepairProgress, RepairRecords},
+    repair::{self, RepairProgress, RepairRecords},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

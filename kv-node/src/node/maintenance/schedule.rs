@@ -23,9 +23,9 @@ use std::{
 };
 
 use futures::StreamExt;
-use kv_archive::{ArchiveError, internals::MISSING_ENCRYPTION_KEY};
-use kv_backup::{Backup, BackupError, internals::LogTerms};
-use kv_core::{Position, internals::Evidence};
+use kv_archive::{ArchiveError, MISSING_ENCRYPTION_KEY};
+use kv_backup::{Backup, BackupError, LogTerms};
+use kv_core::{Evidence, Position};
 use kv_process::child::Group;
 use kv_store::StoreFault;
 use metrics::{Counter, Gauge};

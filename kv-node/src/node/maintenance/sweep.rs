@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use kv_store::{
-    Size, Store, StoreFault, SweepStep,
-    internals::{reclaim_disk_space, retained},
-};
+use kv_store::{Size, Store, StoreFault, SweepStep, retained};
 use tokio::time::Instant;
 
 use crate::runtime::{blocking::spawn_blocking, timer::CoalescingTimer};
@@ -60,7 +57,7 @@ fn sweep_slice(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
         return Ok(true);
     }
     if should_reclaim_space(store.size()?, quota_bytes) {
-        reclaim_disk_space(store)?;
+        store.reclaim_disk_space()?;
     }
     Ok(false)
 }

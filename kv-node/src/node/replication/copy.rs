@@ -3,10 +3,7 @@
 //! A copy (`Copied`) is a part of the data of a standby's source. `Authorship` says who wrote a
 //! revision, and when.
 
-use kv_core::{
-    Authorship, Copied, Record, Revision, StandbyChange,
-    internals::{LargeRevision, LogCommand},
-};
+use kv_core::{Authorship, Copied, LargeRevision, LogCommand, Record, Revision, StandbyChange};
 
 use super::error::ReplicationError;
 use crate::{

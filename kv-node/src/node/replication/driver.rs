@@ -5,10 +5,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use kv_core::{
-    StandbyChange,
-    internals::{Promotion, RevisionSkip, Role},
-};
+use kv_core::{Promotion, RevisionSkip, Role, StandbyChange};
 use kv_proto::{copies::StandbyState, internals::StandbyStatus};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

@@ -13,8 +13,8 @@
 use std::{path::Path, time::Duration};
 
 use kv_core::{
-    Changes, Record, SharedMetadata, Source, StandbyChange, State,
-    internals::{Epoch, Evidence, Lineage, LogCommand, Role},
+    Changes, Epoch, Evidence, Lineage, LogCommand, Record, Role, SharedMetadata, Source,
+    StandbyChange, State,
 };
 use tokio::time::{Instant, sleep};
 

@@ -2,8 +2,8 @@
 //! promotion, and a cluster whose disks were rolled back. See [`RevisionSkip`].
 
 use kv_core::{
-    Alarm, AlarmChange, AlarmKind, Caller, Command, Source, StandbyChange,
-    internals::{Lineage, LogCommand, RevisionSkip, SkipTarget},
+    Alarm, AlarmChange, AlarmKind, Caller, Command, Lineage, LogCommand, RevisionSkip, SkipTarget,
+    Source, StandbyChange,
 };
 use kv_store::StoreFault;
 use tokio::time::Instant;

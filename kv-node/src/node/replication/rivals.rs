@@ -10,10 +10,7 @@
 //! promotions, each of which begins a primary term.
 
 use kv_client::Client;
-use kv_core::{
-    Source, State,
-    internals::{Epoch, Evidence, Lineage},
-};
+use kv_core::{Epoch, Evidence, Lineage, Source, State};
 use tokio::time::Instant;
 
 use super::{copy::StandbyLeader, error::ReplicationError, source_log::SourceHistory, upstream};

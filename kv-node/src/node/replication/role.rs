@@ -3,16 +3,13 @@
 //! A `Source` is the cluster that this one replicates; a primary has none. A fenced former primary
 //! has its successor as its source.
 
-use kv_core::{
-    Source,
-    internals::{RevisionSkip, Role, role},
-};
+use kv_core::{RevisionSkip, Role, Source};
 
 use crate::node::Node;
 
 impl Node {
     pub(crate) fn role(&self) -> Role {
-        self.inner.store.with_state(role)
+        self.inner.store.with_state(kv_core::State::role)
     }
 
     /// Whether the cluster copies another one and waits to be promoted.
@@ -34,7 +31,7 @@ impl Node {
             && self
                 .inner
                 .store
-                .with_state(|state| role(state) == Role::Primary && state.is_unused())
+                .with_state(|state| state.role() == Role::Primary && state.is_unused())
     }
 
     /// Whether the standby has copied only part of a full backup. See [`Role::Seeding`].

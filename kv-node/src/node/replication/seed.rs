@@ -20,8 +20,8 @@ use kv_backup::{
     etcd::{Database, Summary},
 };
 use kv_core::{
-    Authorship, Copied, Parts, Record, Revision, Secret, SharedMetadata, StandbyChange, State,
-    internals::{Evidence, Role},
+    Authorship, Copied, Evidence, Parts, Record, Revision, Role, Secret, SharedMetadata,
+    StandbyChange, State,
 };
 
 use super::{copy::StandbyLeader, error::ReplicationError, upstream::TransferProgress};

@@ -16,11 +16,8 @@
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 
-use kv_backup::internals::{LogTerms, Term};
-use kv_core::{
-    State,
-    internals::{Evidence, Lineage, LogCommand},
-};
+use kv_backup::{LogTerms, Term};
+use kv_core::{Evidence, Lineage, LogCommand, State};
 use serde::{Deserialize, Serialize};
 
 use super::{copy::StandbyLeader, error::ReplicationError};

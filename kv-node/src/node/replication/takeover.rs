@@ -9,8 +9,8 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Copied, KeyValue, Range, Record, Revision, StandbyChange,
-    internals::{Lineage, Promotion, RevisionSkip, Role},
+    Copied, KeyValue, Lineage, Promotion, Range, Record, Revision, RevisionSkip, Role,
+    StandbyChange,
 };
 
 use super::{copy::StandbyLeader, error::ReplicationError};

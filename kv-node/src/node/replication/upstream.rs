@@ -13,16 +13,11 @@ use std::{
 };
 
 use kv_archive::{
-    Archive, ArchiveError, LogReader, Successor, Timeline,
-    internals::{Fence, upcoming_timeline},
-    scratch_file,
+    Archive, ArchiveError, Fence, LogReader, Successor, Timeline, scratch_file, upcoming_timeline,
 };
 use kv_backup::etcd::Database;
 use kv_client::Client;
-use kv_core::{
-    Changes, Position, Source, StandbyChange,
-    internals::{Evidence, Lineage, PrimaryTerm, Role},
-};
+use kv_core::{Changes, Evidence, Lineage, Position, PrimaryTerm, Role, Source, StandbyChange};
 use kv_proto::copies::Download;
 use parking_lot::Mutex;
 use tokio::time::Instant;

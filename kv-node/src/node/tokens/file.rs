@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use kv_wal::internals::incidents;
+use kv_wal::incidents;
 
 use crate::{node::Node, runtime::blocking::spawn_blocking, security::auth::EXTENSIONS_BYTES_MAX};
 

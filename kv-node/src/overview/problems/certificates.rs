@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use kv_proto::internals::format_duration_ms;
 use kv_tls::internals::DateProblem;
 

@@ -6,7 +6,7 @@
 //!
 //! A reporter is a member that has just responded.
 
-use kv_process::{internals::shell_quote, words::count};
+use kv_process::{shell::shell_quote, words::count};
 
 use super::{
     finding::{Code, Finding},

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::internals::join_with_and;
+use kv_process::words::join_with_and;
 use kv_proto::{
     cluster::{Cluster, Member},
     internals::NodeReport,

@@ -2,7 +2,7 @@
 //!
 //! `Copies` is the state of the cluster's archive, and of its replication if it is a standby.
 
-use kv_process::{internals::join_with_and, words::count};
+use kv_process::words::{count, join_with_and};
 use kv_proto::{
     cluster::{Cluster, Member},
     copies::{Copies, StandbyState},

@@ -5,12 +5,9 @@ mod self_signed;
 use std::path::{Path, PathBuf};
 
 use kv_tls::{
-    CipherSuite, ClientFiles, ClientTls, Protocols, RevocationFile, ServerFiles, ServerName,
-    ServerTls, TlsError, Version, cipher_suite,
-    internals::{
-        AllowedCertificates, CertificateStatus, FlagNames, client_certificate_status,
-        server_certificate_status,
-    },
+    AllowedCertificates, CipherSuite, ClientFiles, ClientTls, FlagNames, Protocols, RevocationFile,
+    ServerFiles, ServerName, ServerTls, TlsError, Version, cipher_suite,
+    internals::{CertificateStatus, client_certificate_status, server_certificate_status},
 };
 
 use crate::runtime::urls::{self, Listen};

@@ -26,13 +26,9 @@ use std::{
     time::SystemTime,
 };
 
-use kv_backup::internals::{BeginRestoreError, PendingRestore};
-use kv_core::internals::RevisionSkip;
-use kv_process::{
-    internals::{EscapeControls, make_new_files_private},
-    outln,
-    output::print,
-};
+use kv_backup::{BeginRestoreError, PendingRestore};
+use kv_core::RevisionSkip;
+use kv_process::{outln, output::print, plain::EscapeControls, private::make_new_files_private};
 
 use rebuild::RebuildError;
 use selection::{Objection, PossibleLoss, SurvivorSelection};

@@ -15,9 +15,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_archive::internals::ParentHistory;
-use kv_backup::internals::{BeginRestoreError, PendingRestore, RevisionChange};
-use kv_core::internals::RevisionSkip;
+use kv_archive::ParentHistory;
+use kv_backup::{BeginRestoreError, PendingRestore, RevisionChange};
+use kv_core::RevisionSkip;
 use kv_process::private;
 
 use super::survivor::SurvivorDir;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_process::internals::{escape_controls, parse_id};
+use kv_process::{numbers::parse_id, plain::escape_controls};
 
 use super::survivor::Survivor;
 

@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::internals::{escape_controls, shell_quote};
+use kv_process::{plain::escape_controls, shell::shell_quote};
 use kv_wal::Position;
 
 use crate::{

@@ -244,7 +244,7 @@ impl Running {
                 cluster_config,
                 // The lineage and the revision from which the cluster was restored.
                 restored_from: is_restored
-                    .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
+                    .then(|| kv_archive::ParentHistory::load(&self.settings.data_dir)),
                 last_led_at: Default::default(),
                 revision_times: Default::default(),
                 has_standby_of_flag: self.settings.archive_and_standby.upstream.is_some(),

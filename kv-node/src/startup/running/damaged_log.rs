@@ -11,10 +11,7 @@ use std::{io, path::Path};
 
 use bytes::Bytes;
 use kv_store::{Scrub, Store, StoreFault};
-use kv_wal::{
-    OpenError, RealDisk, Wal,
-    internals::{RewriteError, SalvagedLog, salvage_with_id},
-};
+use kv_wal::{OpenError, RealDisk, RewriteError, SalvagedLog, Wal, salvage_with_id};
 
 use super::{Running, error::RunError};
 use crate::{

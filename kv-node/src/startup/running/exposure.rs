@@ -1,6 +1,6 @@
 //! Warns if other machines can use the store without any credentials.
 
-use kv_core::{Caller, internals::AccessRequest};
+use kv_core::{AccessRequest, Caller};
 use kv_tls::{ServerTls, internals::requires_client_certificate};
 
 use crate::{node::Node, runtime::urls::Listen};

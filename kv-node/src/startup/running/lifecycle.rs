@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_process::{internals::format_with_causes, stop::Deadline};
+use kv_process::{stop::Deadline, words::format_with_causes};
 use kv_store::{EngineError, StoreFault};
 use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ async fn run_with_restarts(
     env: Env,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), RunError> {
-    kv_wal::internals::set_blocking_hook(crate::runtime::blocking::block_on_any_thread);
+    kv_wal::set_blocking_hook(crate::runtime::blocking::block_on_any_thread);
 
     let mut is_restart = false;
     let mut last_repair_at: Option<Instant> = None;

@@ -153,7 +153,7 @@ fn open_audit(settings: &Settings) -> Result<Option<AuditLog>, RunError> {
 
 /// Rejects `--compatible-with` if the data already has a format that the named release cannot read.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
-    let store_format = kv_store::internals::format(store);
+    let store_format = store.format();
     let has_cluster_config =
         RaftPoint::from_store(store).is_ok_and(|point| !point.cluster_config.is_empty());
 
@@ -305,7 +305,9 @@ impl Running {
         let client_limits = PortLimits::for_clients(open_files_max);
         self.client_limits = Some(client_limits.clone());
         // The gate holds back HTTP/2 clients until the node is ready to serve them.
-        kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
+        client_limits
+            .clients()
+            .set_startup_gate(self.admission.gate());
         let probe_limits = PortLimits::for_probes();
 
         // `browsers.before` wraps a service in the rules for requests from web browsers.

@@ -9,7 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
-use kv_process::internals::contain_panics;
+use kv_process::panics::contain_panics;
 
 use super::{Running, fencing, readiness, rolled_back, service_manager, tasks};
 use crate::{

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kv_store::internals::repair::save_index_if_cheap;
+use kv_store::repair::save_index_if_cheap;
 use tokio::time::Instant;
 
 use super::Running;

@@ -15,7 +15,7 @@ use std::{path::PathBuf, time::Duration};
 use futures::StreamExt;
 use kv_store::{
     Store,
-    internals::repair::{self, LoadOutcome, RepairRecords},
+    repair::{self, LoadOutcome, RepairRecords},
 };
 use kv_wal::Wal;
 

@@ -11,16 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_backup::{
-    etcd,
-    internals::{BackupOrigin, records_ending_at, write_with_origin},
-};
-use kv_core::{
-    MetadataEntry,
-    internals::{Lineage, role},
-};
-use kv_store::internals::salvage::{Candidate, LossReport, Salvage, SalvageError};
-use kv_wal::internals::SalvagedLog;
+use kv_backup::{BackupOrigin, etcd, records_ending_at, write_with_origin};
+use kv_core::{Lineage, MetadataEntry};
+use kv_store::salvage::{Candidate, LossReport, Salvage, SalvageError};
+use kv_wal::SalvagedLog;
 use openraft::EntryPayload;
 
 use super::{error::Error, progress::Progress};
@@ -262,7 +256,7 @@ impl SalvageAttempt {
         // standby.
         backup::backup_origin(
             self.lineage().map(|lineage| lineage.id),
-            role(self.salvage.state()),
+            self.salvage.state().role(),
         )
     }
 

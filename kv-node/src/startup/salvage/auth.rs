@@ -4,7 +4,7 @@
 //! `Salvage` has the readable parts of a damaged store, from which the backup is made.
 
 use kv_core::{AuthMetadata, MetadataEntry, Secret};
-use kv_store::internals::salvage::{LossReport, Salvage};
+use kv_store::salvage::{LossReport, Salvage};
 
 use super::error::Error;
 

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use kv_core::{KeyRange, KeyValue, Record, Revision, State};
 use kv_proto::rewrite::{Data, Entry};
-use kv_store::internals::salvage::Salvage;
+use kv_store::salvage::Salvage;
 
 use super::error::Error;
 
@@ -111,7 +111,7 @@ fn deleted_keys(state: &State, since: i64) -> Vec<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::{Command, Compact, DeleteRange, LeaseGrant, Put, internals::LogCommand};
+    use kv_core::{Command, Compact, DeleteRange, LeaseGrant, LogCommand, Put};
     use serde_json::{Value, json};
 
     use super::*;

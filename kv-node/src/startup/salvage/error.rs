@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use kv_store::internals::salvage::SalvageError;
+use kv_store::salvage::SalvageError;
 
 /// Why no backup was written.
 #[derive(Debug, thiserror::Error)]

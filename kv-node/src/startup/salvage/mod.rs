@@ -10,7 +10,7 @@
 //! | `changed_keys` | writes a file for `import` instead of a backup |
 //! | `report` | tells people and scripts what is lost |
 //!
-//! `kv_store::internals::salvage` reads the stores, and decides which keys can be trusted.
+//! `kv_store::salvage` reads the stores, and decides which keys can be trusted.
 
 pub(super) mod attempt;
 mod auth;
@@ -29,11 +29,8 @@ use std::{
     process::ExitCode,
 };
 
-use kv_backup::internals::BackupOrigin;
-use kv_process::{
-    errln,
-    internals::{durable, make_new_files_private},
-};
+use kv_backup::BackupOrigin;
+use kv_process::{durable, errln, private::make_new_files_private};
 
 use self::{
     attempt::SalvageAttempt, error::Error, progress::Progress, report::SalvageReport,

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_process::{errln, internals::EscapeControls};
+use kv_process::{errln, plain::EscapeControls};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 

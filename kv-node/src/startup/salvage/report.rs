@@ -7,8 +7,9 @@ use std::{fmt, io, path::Path};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use kv_process::{
-    internals::{EscapeControls, escape_json_controls, shell_quote},
     output::print,
+    plain::{EscapeControls, escape_json_controls},
+    shell::shell_quote,
     words::count as format_count,
 };
 use serde::{Serialize, Serializer};

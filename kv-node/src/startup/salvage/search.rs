@@ -8,8 +8,8 @@
 
 use std::{cmp::Reverse, path::Path};
 
-use kv_store::internals::salvage::{Candidate, CandidateSearch, SalvageError};
-use kv_wal::internals::SalvagedLog;
+use kv_store::salvage::{Candidate, CandidateSearch, SalvageError};
+use kv_wal::SalvagedLog;
 
 use super::{
     attempt::{AttemptContext, SalvageAttempt},

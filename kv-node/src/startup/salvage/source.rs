@@ -11,11 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_backup::{RESTORE_FILE, internals::PendingRestore};
-use kv_wal::{
-    OpenError,
-    internals::{SalvagedLog, log_id, salvage_with_id},
-};
+use kv_backup::{PendingRestore, RESTORE_FILE};
+use kv_wal::{OpenError, SalvagedLog, log_id, salvage_with_id};
 
 use super::{error::Error, progress::Progress};
 use crate::data_dir::{

@@ -90,7 +90,7 @@ impl FromArgMatches for ExplicitFlags {
 
 fn parse_service_name(text: &str) -> Result<String, &'static str> {
     // Strip the spaces and quotes that scripts leave around a value.
-    let name = kv_process::internals::trim_and_unquote(text);
+    let name = kv_process::settings::trim_and_unquote(text);
     if !services::is_service_name(name) {
         return Err("use letters, digits, '-', '.' and '_'");
     }

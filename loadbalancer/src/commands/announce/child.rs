@@ -16,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-use kv_process::{child::EXIT_WITH_PARENT, errln, internals::EscapeControls};
+use kv_process::{child::EXIT_WITH_PARENT, errln, plain::EscapeControls};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::signal::unix::{self, SignalKind};
 

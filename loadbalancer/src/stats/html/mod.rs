@@ -12,7 +12,7 @@ mod tables;
 mod text;
 
 use askama::Template;
-use kv_process::plain::Plain;
+use kv_process::plain::EscapeControls;
 
 // The templates use these names, too.
 use self::responses::{percentiles, status_counts};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kv_node::{Env, Node, Running};
-use kv_process::internals::format_with_causes;
+use kv_process::words::format_with_causes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -322,7 +322,7 @@ impl Machine {
             }),
             store: Arc::new(move |_, cluster_id| {
                 let options = store_options(Some(cluster_id));
-                Ok(kv_store::internals::open_simulated(
+                Ok(kv_store::Store::open_simulated_for_repair(
                     &store,
                     options,
                     formats.store,
@@ -467,14 +467,14 @@ impl Machine {
     /// which it is not if it has no blocks.
     pub(crate) fn corrupt_store(&self, blocks: &[usize]) -> bool {
         for block in blocks {
-            kv_store::internals::damage_simulated_block(&self.store, *block);
+            self.store.damage_block(*block);
         }
         self.is_store_corrupt()
     }
 
     /// Whether the store has a damaged block, whether or not the node knows.
     pub(crate) fn is_store_corrupt(&self) -> bool {
-        kv_store::internals::has_simulated_damage(&self.store)
+        self.store.has_damaged_block()
     }
 
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.

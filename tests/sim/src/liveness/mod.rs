@@ -109,8 +109,7 @@ impl Outage {
             let cluster = injector.cluster.lock().await;
             (0..self.nodes)
                 .map(|node| {
-                    let (write_count, _) =
-                        kv_store::internals::write_progress(cluster[to_host(node)].node()?.store());
+                    let (write_count, _) = cluster[to_host(node)].node()?.store().write_progress();
                     Some(write_count)
                 })
                 .collect::<Vec<_>>()

@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_reques
 use parking_lot::Mutex;
 use quorate_checkers::{
     history::{Keys, Reply, Request},
-    internals::key_and_range_end,
+    wire::key_and_range_end,
 };
 use tokio::{
     task::JoinSet,

@@ -2,20 +2,16 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use kv_core::{
-    KeyValue, Range, Record,
-    internals::{KeyUsage, WRITE_OVERHEAD_BYTES, prefix_usage, quota_statuses},
-    prefix_end,
-};
+use kv_core::{KeyUsage, KeyValue, Range, Record, WRITE_OVERHEAD_BYTES, prefix_end};
 use kv_store::{HistoryLimits, Store};
 
 /// A checksum of all quotas and their usage. Fails if a usage differs from its recount.
 pub(crate) fn verified_checksum(store: &Store) -> anyhow::Result<u32> {
     let mut checksum = 0;
-    for status in store.with_state(quota_statuses) {
+    for status in store.with_state(kv_core::State::quota_statuses) {
         let prefix = &status.quota.prefix;
         let reported = status.usage;
-        let indexed = store.with_state(|state| prefix_usage(state, prefix));
+        let indexed = store.with_state(|state| state.prefix_usage(prefix));
         let recounted = recount(store, prefix)?;
         ensure!(
             reported == recounted && indexed == recounted,

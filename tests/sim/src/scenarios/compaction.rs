@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use kv_core::{
-    Command, Source, StandbyChange,
-    internals::{Quota, QuotaChange, RevisionSkip, SkipTarget},
-};
-use kv_store::internals::skipped::count_kept_revisions;
+use kv_core::{Command, Quota, QuotaChange, RevisionSkip, SkipTarget, Source, StandbyChange};
 use tokio::time::{advance, sleep};
 
 use super::{RunningNode, TestCluster, process::simulate_within, wait_until};
@@ -144,7 +140,7 @@ fn a_retention_by_number_counts_the_revisions_on_both_sides_of_a_skip() {
 
         wait_until("a compaction", || store.compacted() > 0).await;
         assert_eq!(store.compacted(), revisions[1]);
-        assert_eq!(count_kept_revisions(store), 10);
+        assert_eq!(store.count_kept_revisions(), 10);
     });
 }
 

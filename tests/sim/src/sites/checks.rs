@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_archive::Point;
-use kv_core::internals::Role;
+use kv_core::Role;
 use tokio::time::sleep;
 
 use super::{

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use kv_archive::{ArchiveError, Point};
-use kv_core::internals::{Role, role};
-use kv_store::internals::TimeResolver;
+use kv_core::Role;
+use kv_store::TimeResolver;
 use tokio::time::sleep;
 
 use super::{
@@ -345,7 +345,7 @@ impl World {
         for _ in 0..5_000 {
             let is_halfway = standby.leader().is_some_and(|node| {
                 node.store().with_state(|state| {
-                    matches!(role(state), Role::Seeding { .. })
+                    matches!(state.role(), Role::Seeding { .. })
                         && state.keys() > before.values.len() + 30
                 })
             });
@@ -417,8 +417,12 @@ impl World {
         self.wait_for_catch_up(standby).await?;
         self.request_planned_promotion(standby).await?;
 
-        let is_fenced =
-            |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
+        let is_fenced = |node: kv_node::Node| {
+            matches!(
+                node.store().with_state(kv_core::State::role),
+                Role::Fenced { .. }
+            )
+        };
         // Poll often, for up to 10 s, to catch the standby between fencing and taking over.
         for _ in 0..5_000 {
             if primary.leader().is_some_and(is_fenced) {

@@ -2,7 +2,7 @@
 //! time, its revisions must pass all that any cluster has acknowledged.
 
 use kv_archive::{Point, Restored};
-use kv_core::internals::SkipTarget;
+use kv_core::SkipTarget;
 use kv_node::Node;
 
 use super::{

@@ -4,9 +4,7 @@
 //! writes that must survive.
 
 use bytes::Bytes;
-use kv_core::{
-    AuthCommand, Command, Compact, DeleteRange, LeaseGrant, Op, Put, Txn, internals::Role,
-};
+use kv_core::{AuthCommand, Command, Compact, DeleteRange, LeaseGrant, Op, Put, Role, Txn};
 
 use super::{World, ledger::TrackedWrite, site::Site};
 

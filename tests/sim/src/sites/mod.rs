@@ -176,7 +176,7 @@ impl World {
         let mut archive = Archive::open(ARCHIVE_URL)
             .map_err(io::Error::other)?
             .decrypting(Identities::load(&temp_dir.join("key")).map_err(io::Error::other)?);
-        kv_archive::internals::replace_store(&mut archive, object_store.without_faults());
+        archive.replace_store(object_store.without_faults());
         let storage = ExternalStorage::with_store(temp_dir.to_owned(), {
             let object_store = object_store.clone();
             Arc::new(move |host| object_store.for_site(Site::number_for_host(host)))

@@ -5,11 +5,8 @@
 use std::{fs::File, time::Duration};
 
 use kv_archive::{ArchiveError, Point, Restored};
-use kv_backup::internals::RevisionChange;
-use kv_core::{
-    Command, StandbyChange,
-    internals::{Promotion, RevisionSkip, Role, role},
-};
+use kv_backup::RevisionChange;
+use kv_core::{Command, Promotion, RevisionSkip, Role, StandbyChange};
 use kv_proto::copies::StandbyState;
 use tokio::time::{Instant, sleep};
 
@@ -130,7 +127,10 @@ impl World {
         wait_for("the standby catches up", async || {
             let node = site.leader()?;
             let has_write = node.store().revision() >= written_revision
-                && !matches!(node.store().with_state(role), Role::Seeding { .. });
+                && !matches!(
+                    node.store().with_state(kv_core::State::role),
+                    Role::Seeding { .. }
+                );
             has_write.then_some(written_revision)
         })
         .await
@@ -175,7 +175,7 @@ impl World {
                 // cluster to which nothing was ever written (`is_unused`) does not count.
                 let is_primary = node
                     .store()
-                    .with_state(|state| role(state) == Role::Primary && !state.is_unused());
+                    .with_state(|state| state.role() == Role::Primary && !state.is_unused());
                 if is_primary {
                     Some(())
                 } else {
@@ -239,7 +239,7 @@ impl World {
         let (revision, was_complete) = leader.store().with_state(|state| {
             (
                 state.revision(),
-                !state.is_unused() && !matches!(role(state), Role::Seeding { .. }),
+                !state.is_unused() && !matches!(state.role(), Role::Seeding { .. }),
             )
         });
 

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use kv_core::{
-    Command, Outcome,
-    internals::{RevisionSkip, Role, role},
-};
+use kv_core::{Command, Outcome, RevisionSkip, Role};
 use kv_node::Node;
 use kv_proto::copies::Copies;
 use kv_store::SweepStep;
@@ -236,7 +233,7 @@ impl Site {
     pub(super) async fn role(&self) -> Option<Role> {
         let leader = self.up_to_date_leader().await?;
         leader.store().with_state(|state| {
-            (!RevisionSkip::is_pending(state.source().copied())).then(|| role(state))
+            (!RevisionSkip::is_pending(state.source().copied())).then(|| state.role())
         })
     }
 

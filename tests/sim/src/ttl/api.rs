@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use http_body_util::{BodyExt, Full};
-use kv_core::internals::{implicit_lease_id, ttl_request};
+use kv_core::{implicit_lease_id, ttl_request};
 use kv_node::{Transport, was_never_accepted};
 use kv_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},

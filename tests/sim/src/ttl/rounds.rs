@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use http::Method;
-use kv_core::internals::is_implicit_lease;
+use kv_core::is_implicit_lease;
 use quorate_checkers::history::Keys;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

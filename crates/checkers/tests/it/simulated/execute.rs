@@ -75,8 +75,10 @@ impl Store {
                 expected,
                 value,
             } => {
-                let key_is_absent = Test::Version(0);
-                let condition = expected.clone().map_or(key_is_absent, Test::Value);
+                let key_is_absent = RecordedCondition::Version(0);
+                let condition = expected
+                    .clone()
+                    .map_or(key_is_absent, RecordedCondition::Value);
                 let mut txn = Txn {
                     compares: vec![Compare {
                         key: key.clone(),

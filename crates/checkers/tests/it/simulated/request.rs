@@ -104,15 +104,15 @@ impl Simulation {
         let current = self.store.current.get(&key(first));
         // Compare the value, the modification revision or the version, chosen at random.
         let condition = match (self.random.below(3), current) {
-            (0, Some(kv)) => Test::Value(kv.value.clone()),
-            (1, Some(kv)) => Test::ModRevision(kv.mod_revision),
+            (0, Some(kv)) => RecordedCondition::Value(kv.value.clone()),
+            (1, Some(kv)) => RecordedCondition::ModRevision(kv.mod_revision),
             (_, kv) => {
                 // Sometimes expect a wrong version, so that the comparison fails.
                 let version = kv.map_or(0, |kv| kv.version);
                 if self.random.chance_per_mille(200) {
-                    Test::Version(version + 1)
+                    RecordedCondition::Version(version + 1)
                 } else {
-                    Test::Version(version)
+                    RecordedCondition::Version(version)
                 }
             }
         };
@@ -167,7 +167,7 @@ impl Simulation {
             (Some(lock), 6..8) => Request::Txn(Txn {
                 compares: vec![Compare {
                     key: lock.key.clone(),
-                    is: Test::CreateRevision(lock.fencing_token),
+                    is: RecordedCondition::CreateRevision(lock.fencing_token),
                 }],
                 then: vec![Op::Put {
                     key: "guarded".into(),

@@ -107,10 +107,14 @@ impl Store {
     pub(crate) fn evaluate_compare(&self, compare: &Compare) -> bool {
         let kv = self.current.get(&compare.key);
         match &compare.is {
-            Test::Value(value) => kv.is_some_and(|kv| kv.value == *value),
-            Test::Version(version) => kv.map_or(0, |kv| kv.version) == *version,
-            Test::CreateRevision(revision) => kv.map_or(0, |kv| kv.create_revision) == *revision,
-            Test::ModRevision(revision) => kv.map_or(0, |kv| kv.mod_revision) == *revision,
+            RecordedCondition::Value(value) => kv.is_some_and(|kv| kv.value == *value),
+            RecordedCondition::Version(version) => kv.map_or(0, |kv| kv.version) == *version,
+            RecordedCondition::CreateRevision(revision) => {
+                kv.map_or(0, |kv| kv.create_revision) == *revision
+            }
+            RecordedCondition::ModRevision(revision) => {
+                kv.map_or(0, |kv| kv.mod_revision) == *revision
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_wal::internals::incidents::record_if_failed;
+use kv_wal::incidents::record_if_failed;
 use parking_lot::Mutex;
 
 use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::check_space};

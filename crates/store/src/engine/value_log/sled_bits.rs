@@ -14,7 +14,7 @@
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
 use bytes::Buf;
-use kv_wal::internals::bit_flip::{self, CRC32, flip};
+use kv_wal::bit_flip::{self, CRC32, flip};
 
 const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;

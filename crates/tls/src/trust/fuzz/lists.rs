@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     RevocationFile,
-    trust::{Allowed, ClientVerifier, TrustStore, build_root_store},
+    trust::{AllowedCertificates, ClientVerifier, TrustStore, build_root_store},
 };
 
 const CLIENT_SERIAL: u64 = 7;
@@ -98,8 +98,12 @@ fn is_client_accepted(list: &[u8]) -> Option<bool> {
         subjects: Vec::new(),
         revocations,
     };
-    let verifier = ClientVerifier::new(trusted, Allowed::default(), default_provider().into())
-        .expect("no file is read");
+    let verifier = ClientVerifier::new(
+        trusted,
+        AllowedCertificates::default(),
+        default_provider().into(),
+    )
+    .expect("no file is read");
 
     let client = CertificateDer::from(CLIENT.as_slice());
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW_S.into()));

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use kv_process::internals::EscapeControls;
+use kv_process::plain::EscapeControls;
 use kv_proto::internals::lease_prune::PruneReport;
 
 use crate::json::{self, Json};

@@ -16,7 +16,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt};
-use kv_process::internals::inherit_panic_handling;
+use kv_process::panics::inherit_panic_handling;
 use kv_proto::peer::{Frame, SnapshotProgressRequest};
 use kv_store::{SnapshotEncoding, SnapshotProgress, SnapshotView, StoreFault};
 use openraft::{

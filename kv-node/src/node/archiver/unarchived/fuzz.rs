@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::{Command, Compact, Position, Put, State};
-use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
+use kv_store::{Drive, Options, Store, SweepStep, retained};
 
 use super::resume_from_json;
 

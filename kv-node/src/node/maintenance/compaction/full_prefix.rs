@@ -3,9 +3,7 @@
 //! A compaction discards the history of all prefixes, so it goes only as far as it helps the full
 //! one. A prefix whose current data fills its quota causes none.
 
-use kv_core::internals::{
-    QuotaStatus, prefix_bytes_after_compaction, quota_statuses, rejected_write_bytes,
-};
+use kv_core::QuotaStatus;
 use kv_store::Store;
 
 use super::{STEP_DIVISOR, full_level};
@@ -24,7 +22,8 @@ pub(super) fn find_all(store: &Store) -> Vec<FullPrefix> {
     store.with_state(|state| {
         let check = |QuotaStatus { quota, usage, .. }| {
             let bytes_max = quota.bytes_max?;
-            let rejected_bytes = rejected_write_bytes(state, &quota.prefix)
+            let rejected_bytes = state
+                .rejected_write_bytes(&quota.prefix)
                 .filter(|rejected| usage.bytes + rejected > bytes_max);
             (usage.bytes >= full_level(bytes_max) || rejected_bytes.is_some()).then(|| FullPrefix {
                 prefix: quota.prefix.to_vec(),
@@ -33,7 +32,8 @@ pub(super) fn find_all(store: &Store) -> Vec<FullPrefix> {
                 rejected_bytes,
             })
         };
-        quota_statuses(state)
+        state
+            .quota_statuses()
             .into_iter()
             .filter_map(check)
             .collect()
@@ -45,7 +45,7 @@ impl FullPrefix {
     pub(super) fn compaction_target(&self, store: &Store, limit: i64) -> Option<i64> {
         // Each probe locks the state anew, so that writes are applied in between.
         let bytes_after = |revision| {
-            store.with_state(|state| prefix_bytes_after_compaction(state, &self.prefix, revision))
+            store.with_state(|state| state.prefix_bytes_after_compaction(&self.prefix, revision))
         };
         let goal = self.goal_bytes(bytes_after(limit))?;
 

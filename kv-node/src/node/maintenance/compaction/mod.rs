@@ -14,7 +14,6 @@ use std::{
 };
 
 use kv_core::{Command, Compact};
-use kv_store::internals::skipped;
 use tokio::time::Instant;
 
 use self::observed::{ObservedRevisions, SAMPLES_FILE};
@@ -180,7 +179,7 @@ impl Compactor {
         let period = match self.retention {
             Retention::Revisions(count) => {
                 let store = self.node.store().clone();
-                let found = spawn_blocking(move || skipped::revision_before_last(&store, count));
+                let found = spawn_blocking(move || store.revision_before_last(count));
                 return found.await.ok()?;
             }
             Retention::Period(period) => period,

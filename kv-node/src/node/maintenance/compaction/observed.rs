@@ -10,7 +10,7 @@ pub(crate) mod fuzz;
 use std::{collections::VecDeque, path::Path, time::Duration};
 
 use kv_process::private;
-use kv_wal::internals::incidents::record_if_failed;
+use kv_wal::incidents::record_if_failed;
 
 use crate::runtime::blocking::spawn_blocking;
 

@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use kv_store::{
-    Store, StoreFault, SweepStep,
-    internals::{retained, skipped},
-};
+use kv_store::{Store, StoreFault, SweepStep, retained};
 use tokio::time::Instant;
 
 use super::{Compactor, STEP_DIVISOR, full_level, full_prefix};
@@ -143,7 +140,7 @@ async fn pick_target(
 /// The revision that ends the oldest step of the history, but at most `limit`.
 fn end_of_step(store: &Store, limit: i64) -> Result<i64, StoreFault> {
     let oldest = store.compacted().max(0);
-    let step = (skipped::count_kept_revisions(store) / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
+    let step = (store.count_kept_revisions() / STEP_DIVISOR).clamp(1, STEP_REVISIONS_MAX);
 
     // Revisions are counted by their recorded times, because a restore may have skipped many. Those
     // that precede all recorded times, as after a migration, are discarded in one step.

@@ -15,8 +15,8 @@ use std::{
     time::SystemTime,
 };
 
-use kv_backup::{Hash, internals::LogEnd};
-use kv_process::{internals::durable, private};
+use kv_backup::{Hash, LogEnd};
+use kv_process::{durable, private};
 use serde::{Deserialize, Serialize};
 
 const FINGERPRINT_BYTES: usize = 32;

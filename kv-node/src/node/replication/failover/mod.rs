@@ -23,7 +23,7 @@ mod tests;
 
 use std::time::Duration;
 
-use kv_core::internals::{Promotion, Role};
+use kv_core::{Promotion, Role};
 
 /// A planned promotion, one without force, is given up after this time without progress.
 const PLANNED_TIMEOUT: Duration = Duration::from_secs(15);

@@ -9,7 +9,7 @@
 
 use std::{error::Error, time::Duration};
 
-use kv_core::internals::{Promotion, Role};
+use kv_core::{Promotion, Role};
 use proptest::prelude::*;
 
 use super::{Action, ClusterView, Event, Failover, SourceKind, SourceStatus};

@@ -1,6 +1,6 @@
 //! Checks the reader of a source's history, for the fuzz target `node-json`.
 
-use kv_core::internals::{Evidence, Lineage};
+use kv_core::{Evidence, Lineage};
 
 use super::SourceHistory;
 

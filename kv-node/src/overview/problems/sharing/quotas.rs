@@ -1,6 +1,6 @@
 //! Findings about prefix quotas that are nearly used up, reject writes or are not enforced.
 
-use kv_core::internals::QuotaStatus;
+use kv_core::QuotaStatus;
 
 use super::audience::Audience;
 use crate::{
