@@ -70,6 +70,7 @@ mod scrub;
 pub mod sim;
 mod skipped;
 mod snapshot;
+mod state_lock;
 mod status;
 mod store;
 mod sweep;

@@ -22,7 +22,7 @@ use kv_core::{
     AccessRequest, Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Revision, State,
     Values,
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quick_cache::{
     Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -42,6 +42,7 @@ use crate::{
     load::StoreContents,
     queue::{QueueItem, StoreChange, WriteQueue},
     saved_index::IndexStaleness,
+    state_lock::StateLock,
     sweep::{MaintenanceState, SweepState},
     writer::EngineWriter,
 };
@@ -111,7 +112,7 @@ enum WriterHandle {
 /// An open generation. A generation is one complete copy of the store's data: installing a snapshot
 /// starts a new one.
 pub(crate) struct LiveGeneration {
-    pub(crate) core: RwLock<CoreState>,
+    pub(crate) core: StateLock<CoreState>,
     pub(crate) queue: Arc<WriteQueue>,
     /// Values by revision. The value of a revision never changes, so the cache is never stale.
     cache: Cache<Revision, KeyValue, ValueWeighter, FixedState>,
@@ -199,7 +200,7 @@ impl LiveGeneration {
         };
 
         Ok(LiveGeneration {
-            core: RwLock::new(core),
+            core: StateLock::new(core),
             queue,
             cache: Cache::with(
                 cache_entries,

@@ -1,5 +1,5 @@
 //! A hook that lets the async runtime move other tasks off a thread before a read blocks on the
-//! disk.
+//! disk, or on a long write to the store.
 //!
 //! Calling the hook for every read would cost a thread wake-up each time, so a read first tries the
 //! page cache.
@@ -18,8 +18,8 @@ pub fn set_blocking_hook(hook: BlockingHook) {
     BLOCKING_HOOK.get_or_init(|| hook);
 }
 
-/// Runs `work`, which may wait for the disk, through the hook if one is installed.
-pub(crate) fn run_blocking<T>(mut work: impl FnMut() -> T) -> T {
+/// Runs `work`, which may block for long, through the hook if one is installed.
+pub fn run_blocking<T>(mut work: impl FnMut() -> T) -> T {
     let Some(wait) = BLOCKING_HOOK.get() else {
         return work();
     };

@@ -75,7 +75,7 @@ mod watermark;
 mod writer;
 
 // A `BlockingHook` wraps calls that may block for a long time.
-pub use blocking::{BlockingHook, set_blocking_hook};
+pub use blocking::{BlockingHook, run_blocking, set_blocking_hook};
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
 // The size limit of a vote or a committed mark.

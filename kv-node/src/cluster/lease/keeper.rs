@@ -261,11 +261,14 @@ impl LeaseKeeper {
         term: u64,
         work: impl FnOnce(&mut LeaseLedger, &State, u64) -> T,
     ) -> Option<T> {
-        let mut ledger = self.ledger.lock();
-        let now_ms = self.clock.issue_timestamp(term)?;
-        // A new term starts with an empty ledger, and an outdated term gets `None`.
-        let ledger = ledger.enter_term(term)?;
-        Some(self.store.with_state(|state| work(ledger, state, now_ms)))
+        // The state is locked first. Waiting for it can take long, and only that wait lets the
+        // other tasks of this thread continue.
+        self.store.with_state(|state| {
+            let mut ledger = self.ledger.lock();
+            let now_ms = self.clock.issue_timestamp(term)?;
+            // A new term starts with an empty ledger, and an outdated term gets `None`.
+            Some(work(ledger.enter_term(term)?, state, now_ms))
+        })
     }
 }
 
