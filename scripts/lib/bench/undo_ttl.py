@@ -22,6 +22,9 @@ TTL_REQUEST_BASE = -(0x54544C << 36)
 LEASES = {"plain/": [0], "ttl/": [TTL_REQUEST_BASE + 86_400, TTL_REQUEST_BASE + 30 * 86_400]}
 PUTS_PER_TRANSACTION = 128
 VALUE_BYTES = 200
+# Longer than a store waits before it commits.
+IDLE_SECONDS = 1.5
+IDLE_CPU_SECONDS_MAX = 0.2
 
 
 def compare_ttl_keys(args: Namespace) -> None:
@@ -48,6 +51,7 @@ def _measure(
 
     def restore(*words: object) -> None:
         for label, flag in ((f"{words[0]}, preview", "--dry-run"), (str(words[0]), "--yes")):
+            _wait_until_idle(cluster)
             started = time.monotonic()
             output_of(cluster.command(*words, flag, "--command-timeout=60s"))
             timings[label] = time.monotonic() - started
@@ -64,6 +68,15 @@ def _measure(
     _delete_keys(cluster, prefix)
     restore("revert", prefix, "--prefix", "--to", deletion - 1)
     return timings
+
+
+def _wait_until_idle(cluster: MeasuredCluster) -> None:
+    """Stores finish a write in the background, which must not count towards the next command."""
+    while True:
+        before = cluster.cpu_seconds()
+        time.sleep(IDLE_SECONDS)
+        if cluster.cpu_seconds() - before < IDLE_CPU_SECONDS_MAX:
+            return
 
 
 def _write_keys(cluster: MeasuredCluster, prefix: str, leases: list[int], key_count: int) -> None:
