@@ -2,7 +2,7 @@
 //!
 //! A runtime with one thread runs such work inline, which makes the simulation possible.
 
-use std::any::Any;
+use std::{any::Any, future::poll_fn, pin::Pin};
 
 use futures::future::BoxFuture;
 use kv_process::{configured_threads, panics::inherit_panic_handling};
@@ -40,6 +40,20 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     } else {
         tokio::task::block_in_place(work)
     }
+}
+
+/// Awaits `work`. If it `may_take_long` between two of its waits, it runs in [`block_in_place`].
+pub(crate) fn poll_in_place<F: Future>(
+    may_take_long: bool,
+    mut work: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| {
+        if may_take_long {
+            block_in_place(|| work.as_mut().poll(context))
+        } else {
+            work.as_mut().poll(context)
+        }
+    })
 }
 
 /// Like [`block_in_place`], but may also be called on a thread outside the runtime.
@@ -100,6 +114,22 @@ mod tests {
     use std::{sync::mpsc, time::Duration};
 
     use super::*;
+
+    #[test]
+    fn long_work_between_two_waits_does_not_block_the_worker() {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).build().unwrap();
+        let (ping_sender, ping_receiver) = mpsc::channel();
+
+        let work = async move {
+            tokio::task::yield_now().await;
+            tokio::spawn(async move { ping_sender.send(()) });
+            // Blocks until the only worker has run the other task.
+            ping_receiver.recv_timeout(Duration::from_secs(60))
+        };
+        let task = runtime.spawn(async { poll_in_place(true, std::pin::pin!(work)).await });
+        assert_eq!(runtime.block_on(task).unwrap(), Ok(()));
+    }
 
     #[test]
     fn dedicated_thread_blocks_neither_the_worker_nor_shutdown() {

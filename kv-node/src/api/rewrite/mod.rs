@@ -30,6 +30,8 @@ mod tests;
 mod ttl_tests;
 pub(super) mod upload;
 
+use std::pin::pin;
+
 use futures::{StreamExt, TryStreamExt};
 use kv_core::{AccessRequest, Command, Error, LeaseGrant, Response};
 use kv_proto::rewrite::Report;
@@ -46,7 +48,7 @@ use super::{
     request::{accounting::TxnPurpose, calls::Consistency, session::Session},
     web::problem::Problem,
 };
-use crate::format::protocol::Feature;
+use crate::{format::protocol::Feature, runtime::blocking::poll_in_place};
 
 /// Maximum number of attempts at a rewrite that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 10;
@@ -55,6 +57,16 @@ const CONCURRENT_GRANTS_MAX: usize = 256;
 
 /// Runs a rewrite with the permissions of the caller. A `Problem` is an HTTP error response.
 pub(super) async fn run(
+    session: &Session,
+    rewrite: &Rewrite,
+    options: &Options,
+) -> Result<Report, Problem> {
+    // Even encoding or dropping a large transaction would delay this node's heartbeats.
+    let may_take_long = true;
+    poll_in_place(may_take_long, pin!(run_attempts(session, rewrite, options))).await
+}
+
+async fn run_attempts(
     session: &Session,
     rewrite: &Rewrite,
     options: &Options,

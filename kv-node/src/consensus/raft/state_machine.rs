@@ -7,7 +7,7 @@
 //! An amendment is an entry that changes the replicated cluster configuration. The configuration
 //! includes the lineage.
 
-use std::{io, ops::Deref, sync::Arc, time::Duration};
+use std::{io, ops::Deref, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{LogCommand, Outcome, Record, Revision, Role, Source, State, WriteCounts};
@@ -28,11 +28,11 @@ use crate::{
         entry::{from_wal, position},
         point::PointEncoder,
         types::{
-            AppliedClusterConfig, CommandDisposition, EntryOutcome, LogId, RaftPoint, SnapshotMeta,
-            StoredMembership, TypeConfig,
+            AppliedClusterConfig, CommandDisposition, EntryOutcome, LogId, Proposal, RaftPoint,
+            SnapshotMeta, StoredMembership, TypeConfig,
         },
     },
-    runtime::blocking::{block_in_place, spawn_blocking},
+    runtime::blocking::{block_in_place, poll_in_place, spawn_blocking},
     telemetry::{
         instruments::{Instruments, Stage},
         leases::LeaseMetrics,
@@ -331,6 +331,17 @@ impl StateMachine {
     }
 
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let has_large_entry = batch.iter().any(|(entry, _)| match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.encoded.len() > Proposal::LARGE_BYTES,
+            EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        });
+        poll_in_place(has_large_entry, pin!(self.apply_and_respond(batch))).await
+    }
+
+    async fn apply_and_respond(
+        &mut self,
+        batch: Vec<EntryResponder<TypeConfig>>,
+    ) -> io::Result<()> {
         let DecodedBatch {
             entries,
             timestamp_term,

@@ -9,6 +9,7 @@
 //! the leader can do.
 
 use std::{
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -42,7 +43,10 @@ use crate::{
         protocol::Feature,
         types::{Attempt, EntryOutcome, Proposal, ProposeError},
     },
-    runtime::wall_clock::{UnixClock, now_ms},
+    runtime::{
+        blocking::poll_in_place,
+        wall_clock::{UnixClock, now_ms},
+    },
 };
 
 /// Maximum number of pending proposals on a node. Further ones fail with
@@ -460,6 +464,8 @@ impl Proposer {
         }
 
         let deadline = Instant::now() + self.request_timeout;
+        let is_large = |encoded: &Bytes| encoded.len() > Proposal::LARGE_BYTES;
+        let has_large_command = commands.iter().any(is_large);
         let attempts = commands.into_iter().map(|encoded| async move {
             let Ok(_permit) = self.pending_permits.try_acquire() else {
                 return Attempt::Failed(ProposeError::TooManyRequests);
@@ -502,6 +508,6 @@ impl Proposer {
             )
             .await
         });
-        futures::future::join_all(attempts).await
+        poll_in_place(has_large_command, pin!(futures::future::join_all(attempts))).await
     }
 }

@@ -62,6 +62,10 @@ pub struct Proposal {
 }
 
 impl Proposal {
+    /// A larger command, which only a rewrite or a raised limit produces, takes so long to decode
+    /// and encode that heartbeats must not wait for it.
+    pub(crate) const LARGE_BYTES: usize = 2 << 20;
+
     /// Encodes a command.
     ///
     /// # Errors
